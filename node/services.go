@@ -42,7 +42,6 @@ func (n *Node) proxyPart(keys *pki.Bundle, agent *gossip.Agent) (part, <-chan pr
 	}
 	cfg.Homes = []balance.Home{{Service: apiHome(), Own: api, Serving: true}, {Service: dnsHome()}}
 	cfg.Doubts = func() map[string]proxy.Doubt { return doubtsOf(agent.Members()) }
-	cfg.Speaks = func() bool { return leads(agent) }
 	p, err := proxy.New(cfg)
 	if err != nil {
 		return part{}, nil, err

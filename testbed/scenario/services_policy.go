@@ -278,7 +278,8 @@ func (s *shop) turn(ctx context.Context) (string, error) {
 	return fmt.Sprintf("NodePort to ClusterIP: no node port was answered after %s; and back; 1000 tries through the ClusterIP meanwhile", seconds(gone)), errors.Join(errs...)
 }
 
-// sctp is not balanced, and the Service is told so.
+// sctp looks for the rules that serve an SCTP port: this kernel may have no such sockets.
+// testbed/conformance/run --vm connects through them.
 func (s *shop) sctp(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "sctp", "web", corev1.ServiceTypeClusterIP, func(spec *corev1.ServiceSpec) {
 		spec.Ports[0].Protocol = corev1.ProtocolSCTP
@@ -286,21 +287,12 @@ func (s *shop) sctp(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	c, err := s.Client(s.via)
-	if err != nil {
-		return "", err
-	}
-	told := ""
-	err = s.soon(ctx, "an Event on the Service", func(ctx context.Context) error {
-		events, err := c.CoreV1().Events(s.name).List(ctx, metav1.ListOptions{FieldSelector: "involvedObject.uid=" + string(svc.UID)})
-		if err != nil {
-			return err
+	err = s.soon(ctx, "rules for the Service", func(ctx context.Context) error {
+		rules, err := s.on(ctx, s.via, nil, "nft", "list", "map", "ip", "kube-proxy", "service-ips")
+		if err == nil && !strings.Contains(rules, svc.Spec.ClusterIP+" ") {
+			err = fmt.Errorf("there are none in %s", rules)
 		}
-		if len(events.Items) == 0 {
-			return errors.New("there is none")
-		}
-		told = fmt.Sprintf("%d Event: %s: %s", len(events.Items), events.Items[0].Reason, events.Items[0].Message)
-		return nil
+		return err
 	})
-	return told, err
+	return "served by kube-proxy's rules", err
 }

@@ -17,9 +17,7 @@ type Config struct {
 	Overlay  []string       // devices of the pod network between nodes, which may be absent
 	Homes    []Home
 	Recorder events.EventRecorder
-	// Speaks says whether this node is the one to record what all nodes see.
-	Speaks func() bool
-	Log    *slog.Logger
+	Log      *slog.Logger
 }
 
 // Home is a Service that this daemon serves itself, as every other node's does:
@@ -40,8 +38,8 @@ func (c *Config) validate() error {
 		return errors.New("balance: no node name")
 	case len(c.NodeIPs) == 0:
 		return errors.New("balance: no node address")
-	case c.Recorder == nil || c.Speaks == nil || c.Log == nil:
-		return errors.New("balance: no recorder, Speaks or logger")
+	case c.Recorder == nil || c.Log == nil:
+		return errors.New("balance: no recorder or logger")
 	}
 	return nil
 }

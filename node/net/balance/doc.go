@@ -17,5 +17,5 @@
 //
 // [Proxier.Run] owns the loop and the netlink subscriptions; the handlers are
 // called by the informers of whoever feeds it. What is in the kernel stays when
-// it returns. It refuses SCTP, with an Event on the Service.
+// it returns. It ignores SCTP ports.
 package balance

@@ -55,8 +55,7 @@ type Proxier struct {
 	inside   []netip.Prefix // where sockets on this node send from
 	table    *table
 	known    map[types.NamespacedName]endpoints
-	refused  map[types.UID]bool // Services with a protocol that is not balanced, told of
-	broken   []ebpf.Target      // whose sockets are to be destroyed
+	broken   []ebpf.Target // whose sockets are to be destroyed
 	// The kernel holds what was served before until both kinds are complete.
 	servicesIn, slicesIn bool
 	running              bool
@@ -89,7 +88,7 @@ func newProxier(cfg Config, k kernel) (*Proxier, error) {
 		cfg: cfg, kernel: k, kick: make(chan struct{}, 1), stepped: make(chan struct{}, 1), inside: slices.Clone(cfg.Pods),
 		objects: map[types.NamespacedName]*corev1.Service{}, dirty: sets.New[types.NamespacedName](), all: true,
 		homes: map[types.NamespacedName]*homeward{}, table: newTable(),
-		known: map[types.NamespacedName]endpoints{}, refused: map[types.UID]bool{},
+		known:   map[types.NamespacedName]endpoints{},
 		started: make(chan struct{}), ready: make(chan struct{}),
 	}
 	for _, ip := range cfg.NodeIPs {
@@ -414,7 +413,6 @@ func (p *Proxier) OnServiceUpdate(before, after *corev1.Service) {
 	if after == nil {
 		name := types.NamespacedName{Namespace: before.Namespace, Name: before.Name}
 		delete(p.objects, name)
-		delete(p.refused, before.UID)
 		p.dirty.Insert(name)
 	} else {
 		name := types.NamespacedName{Namespace: after.Namespace, Name: after.Name}
@@ -428,27 +426,7 @@ func (p *Proxier) OnServiceUpdate(before, after *corev1.Service) {
 	for _, f := range p.families {
 		f.services.Update(before, after)
 	}
-	if after != nil {
-		p.tellRefused(after)
-	}
 	p.wake()
-}
-
-// tellRefused records on a Service that a protocol of its is not balanced.
-func (p *Proxier) tellRefused(s *corev1.Service) {
-	for _, port := range s.Spec.Ports {
-		if _, ok := protocolOf(port.Protocol); ok || s.Spec.Type == corev1.ServiceTypeExternalName {
-			continue
-		}
-		p.mu.Lock()
-		told := p.refused[s.UID]
-		p.refused[s.UID] = true
-		p.mu.Unlock()
-		if !told && p.cfg.Speaks() {
-			p.cfg.Recorder.Eventf(s, nil, corev1.EventTypeWarning, "ProtocolNotBalanced", "Balance",
-				"port %d: %s is not balanced in the kernel; use a headless Service, or start the nodes with --service-proxy nftables", port.Port, port.Protocol)
-		}
-	}
 }
 
 // OnServiceSynced is part of proxy.Provider.

@@ -88,7 +88,7 @@ func running(t *testing.T, edit func(*Config)) (*Proxier, *ledger) {
 	t.Helper()
 	cfg := Config{
 		NodeName: "n1", NodeIPs: []netip.Addr{netip.MustParseAddr("10.0.1.1")},
-		Recorder: events.NewFakeRecorder(10), Speaks: func() bool { return true }, Log: slog.New(slog.DiscardHandler),
+		Recorder: events.NewFakeRecorder(10), Log: slog.New(slog.DiscardHandler),
 	}
 	if edit != nil {
 		edit(&cfg)
@@ -115,7 +115,7 @@ func TestStart(t *testing.T) {
 	k := &ledger{holds: map[ebpf.Frontend]ebpf.Service{{Protocol: ebpf.TCP}: {}}}
 	p, err := newProxier(Config{
 		NodeName: "n1", NodeIPs: []netip.Addr{netip.MustParseAddr("10.0.1.1")},
-		Recorder: events.NewFakeRecorder(1), Speaks: func() bool { return true }, Log: slog.New(slog.DiscardHandler),
+		Recorder: events.NewFakeRecorder(1), Log: slog.New(slog.DiscardHandler),
 	}, k)
 	if err != nil {
 		t.Fatal(err)
@@ -283,25 +283,6 @@ func TestLostDatagramSockets(t *testing.T) {
 	p.disconnect(t.Context())
 	if k.asked != 2 {
 		t.Errorf("waiting sockets were looked at %d times, want 2", k.asked)
-	}
-}
-
-func TestRefusedProtocol(t *testing.T) {
-	recorder := events.NewFakeRecorder(10)
-	p, _ := running(t, func(c *Config) { c.Recorder = recorder })
-	sctp := web(func(s *corev1.ServiceSpec) { s.Ports[0].Protocol = corev1.ProtocolSCTP })
-	p.OnServiceAdd(sctp)
-	p.OnServiceUpdate(sctp, sctp)
-	select {
-	case e := <-recorder.Events:
-		if !strings.Contains(e, "SCTP is not balanced") {
-			t.Errorf("event: %s", e)
-		}
-	default:
-		t.Error("no event")
-	}
-	if len(recorder.Events) != 0 {
-		t.Error("told more than once")
 	}
 }
 

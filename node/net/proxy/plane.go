@@ -9,8 +9,10 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+	corev1 "k8s.io/api/core/v1"
 	"k8s.io/client-go/tools/events"
 	"k8s.io/kubernetes/pkg/proxy"
+	"k8s.io/kubernetes/pkg/proxy/nftables"
 
 	"github.com/mootkube/moot/ebpf"
 	"github.com/mootkube/moot/node/net/balance"
@@ -39,7 +41,7 @@ func kubePlane(provider proxy.Provider) *plane {
 }
 
 // openBalancer opens the eBPF data plane.
-func (p *Proxy) openBalancer(recorder events.EventRecorder) (*plane, error) {
+func (p *Proxy) openBalancer(ctx context.Context, recorder events.EventRecorder) (*plane, error) {
 	cgroup, err := cgroupV2()
 	if err != nil {
 		return nil, fmt.Errorf("mode %s: %w", EBPF, err)
@@ -55,14 +57,14 @@ func (p *Proxy) openBalancer(recorder events.EventRecorder) (*plane, error) {
 	defer p.mu.Unlock()
 	proxier, err := balance.New(balance.Config{
 		NodeName: p.cfg.NodeName, NodeIPs: p.cfg.NodeIPs, Pods: p.cfg.ClusterCIDRs, Overlay: p.cfg.Overlay, Homes: p.cfg.Homes,
-		Recorder: recorder, Speaks: p.cfg.Speaks, Log: p.cfg.Log,
+		Recorder: recorder, Log: p.cfg.Log,
 	}, kernel)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("mode %s: %w", EBPF, err), kernel.Close())
 	}
 	p.balancer = proxier
 	return &plane{
-		Provider: proxier, ready: proxier.Ready(), run: proxier.Run,
+		Provider: p.addSCTP(ctx, proxier, recorder), ready: proxier.Ready(), run: proxier.Run,
 		lost: func(gone []lostEndpoint) { proxier.Disconnect(targets(gone)) },
 		close: func() {
 			p.mu.Lock()
@@ -73,6 +75,26 @@ func (p *Proxy) openBalancer(recorder events.EventRecorder) (*plane, error) {
 			}
 		},
 	}, nil
+}
+
+// addSCTP has kube-proxy serve the SCTP ports that a provider ignores.
+func (p *Proxy) addSCTP(ctx context.Context, to proxy.Provider, recorder events.EventRecorder) proxy.Provider {
+	return &withSCTP{
+		Provider: to,
+		start: func() (proxy.Provider, error) {
+			kube, err := p.kubeProxy(ctx, NFTables, recorder)
+			if err != nil {
+				return nil, err
+			}
+			go kube.SyncLoop() // it cannot be stopped
+			return kube, nil
+		},
+		unused: func() { nftables.CleanupLeftovers(ctx) },
+		refused: func(s *corev1.Service, err error) {
+			recorder.Eventf(s, nil, corev1.EventTypeWarning, "ProtocolNotBalanced", "Balance",
+				"SCTP is not balanced on node %s: %v; install the package nftables there and restart moot", p.cfg.NodeName, err)
+		},
+	}
 }
 
 func targets(gone []lostEndpoint) []ebpf.Target {

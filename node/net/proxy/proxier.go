@@ -60,7 +60,7 @@ func (p *Proxy) newPlane(ctx context.Context, recorder events.EventRecorder) (*p
 		var pl *plane
 		var err error
 		if mode == EBPF {
-			pl, err = p.openBalancer(recorder)
+			pl, err = p.openBalancer(ctx, recorder)
 		} else {
 			pl, err = p.kubeProxy(ctx, mode, recorder)
 		}
@@ -172,10 +172,8 @@ func removeOther(ctx context.Context, cfg Config, mode Mode) {
 	if mode == None {
 		return // what is there may be a kube-proxy that somebody else runs
 	}
-	if mode != NFTables {
+	if mode == IPTables { // with eBPF the table may serve SCTP, see [withSCTP]
 		nftables.CleanupLeftovers(ctx)
-	}
-	if mode == IPTables {
 		return
 	}
 	if _, err := exec.LookPath("iptables-save"); err == nil && mayHaveIPTablesRules() {

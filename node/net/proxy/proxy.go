@@ -1,7 +1,7 @@
 // Package proxy serves Services on this node: by the kernel's eBPF data plane
 // (node/net/balance on package ebpf), and where that does not work by upstream's
 // kube-proxy, in its nftables mode or, on a host without a usable nft, its
-// iptables mode.
+// iptables mode. SCTP ports are always served by kube-proxy.
 //
 // Data flow: informers for Services, EndpointSlices, ServiceCIDRs and this Node
 // feed the provider of the mode, which puts them into the kernel. Between them
@@ -92,7 +92,6 @@ type Config struct {
 	Homes   []balance.Home          // Services that this daemon serves itself
 	Doubts  func() map[string]Doubt // whom this node does not hear from, by name
 	Changed <-chan struct{}         // says that Doubts may have changed
-	Speaks  func() bool             // whether this node records what all see
 
 	Log *slog.Logger
 }
@@ -102,8 +101,8 @@ type Config struct {
 func DefaultConfig() Config {
 	return Config{
 		Mode: Auto, Pins: "/sys/fs/bpf/moot",
-		Doubts: func() map[string]Doubt { return nil }, Speaks: func() bool { return true },
-		Log: slog.Default(),
+		Doubts: func() map[string]Doubt { return nil },
+		Log:    slog.Default(),
 	}
 }
 
@@ -124,8 +123,8 @@ func (c *Config) Validate() error {
 	if !slices.Contains(Modes(), c.Mode) {
 		errs = append(errs, fmt.Errorf("mode %q: must be one of %v", c.Mode, Modes()))
 	}
-	if c.Doubts == nil || c.Speaks == nil || c.Log == nil {
-		errs = append(errs, errors.New("doubts, speaks or logger: not set"))
+	if c.Doubts == nil || c.Log == nil {
+		errs = append(errs, errors.New("doubts or logger: not set"))
 	}
 	return errors.Join(errs...)
 }
