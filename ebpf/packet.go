@@ -215,7 +215,9 @@ func devices(uplinks, overlay []string) ([]hook, map[uint32]device, error) {
 		}
 		fallback = fallback.or(dev)
 		sources[index] = dev.or(fallback)
-		if overlay {
+		// The device that encrypts, which has no frames, also carries other nodes' clients of
+		// this node's ports.
+		if overlay && framed(l) {
 			hooks = append(hooks, hook{l, false, "moot_overlay_in"})
 			return nil
 		}

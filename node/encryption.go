@@ -20,7 +20,7 @@ import (
 const encryptionLog = "wireguard.log"
 
 func (c *Config) encrypts() bool {
-	return c.Encryption == mootnet.EncryptAuto && c.Network != mootnet.ModeNone
+	return c.Encryption.On() && c.Network != mootnet.ModeNone
 }
 
 // publicKey is what the other members encrypt to this one with, nil if it cannot decrypt.
@@ -32,7 +32,7 @@ func (c *Config) publicKey() (*join.Encryption, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &join.Encryption{Key: key.PublicKey().String(), Port: c.EncryptionPort}, nil
+	return &join.Encryption{Key: key.PublicKey().String(), Port: c.EncryptionPort, NodeTraffic: true}, nil
 }
 
 // encrypt has the pod network encrypt to the members that are on the register.
@@ -53,7 +53,7 @@ func (n *Node) encrypt(cfg *mootnet.Config, r *replica) {
 		for _, m := range list {
 			other := mootnet.Member{Name: m.Name, Machine: m.Machine, Port: m.Address, Alive: live[m.Name]}
 			if m.Encryption != nil {
-				other.Key = m.Encryption.Key
+				other.Key, other.NodeTraffic = m.Encryption.Key, m.Encryption.NodeTraffic
 				other.Endpoint = netip.AddrPortFrom(m.Address.Addr(), uint16(m.Encryption.Port)) //nolint:gosec // a port
 			}
 			out = append(out, other)

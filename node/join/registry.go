@@ -37,7 +37,8 @@ type Registration struct {
 	Joined  time.Time       `json:"joined"`
 	By      string          `json:"by,omitempty"` // the member that let it in
 
-	Kubernetes int `json:"kubernetes,omitempty"` // minor version that it has, 0: [FirstKubernetes]
+	Kubernetes   int  `json:"kubernetes,omitempty"`   // minor version that it has, 0: [FirstKubernetes]
+	FullRotation bool `json:"fullRotation,omitempty"` // its version can replace the keys of Kubernetes
 
 	Encryption *Encryption `json:"encryption,omitempty"` // nil: packets to its pods are not encrypted
 }
@@ -46,6 +47,8 @@ type Registration struct {
 type Encryption struct {
 	Key  string `json:"key"`  // public, as WireGuard writes it
 	Port int    `json:"port"` // UDP
+
+	NodeTraffic bool `json:"nodeTraffic,omitempty"` // it takes them for its own addresses, too
 }
 
 // Registry is the register of members. Its methods may be called from many
@@ -137,7 +140,7 @@ func (r *Registry) Settle(ctx context.Context, self Self, entering bool) (Regist
 				return nil, err
 			}
 		}
-		settled.Address, settled.API = self.Address, self.API
+		settled.Address, settled.API, settled.FullRotation = self.Address, self.API, true
 		settled.Version, settled.Kubernetes, settled.Encryption = self.Version, self.Kubernetes, self.Encryption
 		return settled, nil
 	})

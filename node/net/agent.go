@@ -222,7 +222,10 @@ func (a *Agent) reconcile(ctx context.Context, nodes listers.NodeLister) (Networ
 	}
 	// Not being able to reach other nodes' pods does not keep one's own from
 	// running.
-	errs := []error{claimed, unprotected, a.connect(plan), host.Masquerade(plan.own, a.cfg.ClusterCIDRs), a.shield(ctx, plan.own), a.restorePorts(), a.openFirewall(ctx)}
+	errs := []error{
+		claimed, unprotected, a.connect(plan), a.encryptNodeTraffic(ctx, plan.own, peers, protects),
+		host.Masquerade(plan.own, a.cfg.ClusterCIDRs), a.shield(ctx, plan.own), a.restorePorts(), a.openFirewall(ctx),
+	}
 	if err := a.writeConflist(plan); err != nil {
 		return Network{}, err
 	}
@@ -321,10 +324,7 @@ func (a *Agent) way(ip netip.Addr) way {
 // connect makes overlay and routes what the plan says. The overlay is there
 // only while a node is reached through it.
 func (a *Agent) connect(plan routePlan) error {
-	devices := deviceIndexes{}
-	if link, err := netlink.LinkByName(WireGuardLink); err == nil {
-		devices[byWireGuard] = link.Attrs().Index
-	}
+	devices := encryptingDevice()
 	var errs []error
 	if len(plan.tunnels) == 0 {
 		a.guarded = ""
@@ -349,7 +349,7 @@ func (a *Agent) connect(plan routePlan) error {
 		devices[byOverlay] = index
 		errs = append(errs, err)
 	}
-	return errors.Join(append(errs, syncRoutes(plan, devices))...)
+	return errors.Join(append(errs, syncRoutes(mainTable, plan, devices))...)
 }
 
 func (a *Agent) guard(members []netip.Addr) error {
@@ -362,15 +362,6 @@ func (a *Agent) guard(members []netip.Addr) error {
 	}
 	a.guarded = want
 	return nil
-}
-
-func syncRoutes(plan routePlan, devices deviceIndexes) error {
-	have, err := ourRoutes(devices)
-	if err != nil {
-		return err
-	}
-	set, remove := diffRoutes(plan.settled(have), have)
-	return applyRoutes(set, remove, devices)
 }
 
 // linkMTU is the MTU outside the overlay.
@@ -481,7 +472,7 @@ func nodeChanged(before, after any) bool {
 // its table, the gateway address, firewall rules and the plugin's configuration.
 // Pods must be gone, or have another plugin's network.
 func Cleanup(ctx context.Context, cfg Config) error {
-	errs := []error{syncRoutes(routePlan{}, nil), removeOverlay(), removeLink(WireGuardLink), removeGuard(), setGateway(cfg.ClusterCIDRs, nil), host.Clear(),
+	errs := []error{syncRoutes(mainTable, routePlan{}, nil), routeNodes(nil), removeOverlay(), removeLink(WireGuardLink), removeGuard(), setGateway(cfg.ClusterCIDRs, nil), host.Clear(),
 		firewall.Clear(ctx), cfg.emptyRuntimeConfDir("")}
 	if err := os.Remove(cfg.CNIConfFile); err != nil && !errors.Is(err, os.ErrNotExist) {
 		errs = append(errs, fmt.Errorf("remove CNI configuration: %w", err))

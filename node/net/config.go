@@ -126,7 +126,7 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-func (c *Config) encrypts() bool { return c.Encryption == EncryptAuto && c.Mode != ModeNone }
+func (c *Config) encrypts() bool { return c.Encryption.On() && c.Mode != ModeNone }
 
 // local is this node's end of the overlay: its address of the family that the
 // first cluster CIDR has, or whichever it has.

@@ -23,6 +23,9 @@
 // (an nftables table); packets are not encrypted. Pods made while it is there
 // have an MTU that fits through it, older ones are told by the kernel.
 //
+// Connections to the other nodes' own addresses are encrypted by a second routing table,
+// for packets that node/net/host marks.
+//
 // Last the plugin's configuration file, because the kubelet reports the node
 // ready once it is there. It is in the directory that all plugins share, where
 // others look for it; the container runtime reads a copy elsewhere, so that the file

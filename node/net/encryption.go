@@ -15,13 +15,14 @@ func Links() []string { return []string{OverlayLink, WireGuardLink} }
 // DefaultEncryptionPort is where nodes take encrypted packets.
 const DefaultEncryptionPort = 7444
 
-// Encryption says whether packets between pods of different nodes are encrypted. It is a
+// Encryption says which packets between nodes are encrypted. It is a
 // flag's value.
 type Encryption string
 
 // The values of [Encryption].
 const (
-	EncryptAuto Encryption = "auto" // to each node that can be reached so
+	EncryptAuto Encryption = "auto" // those of pods, to each node that can be reached so
+	EncryptAll  Encryption = "all"  // also those of the hosts
 	EncryptNone Encryption = "none"
 )
 
@@ -29,18 +30,21 @@ const (
 func (e *Encryption) String() string { return string(*e) }
 
 // Type names the values of the flag.
-func (e *Encryption) Type() string { return "auto|none" }
+func (e *Encryption) Type() string { return "auto|all|none" }
 
 // Set reads a value.
 func (e *Encryption) Set(s string) error {
 	switch v := Encryption(s); v {
-	case EncryptAuto, EncryptNone:
+	case EncryptAuto, EncryptAll, EncryptNone:
 		*e = v
 		return nil
 	default:
-		return errors.New("must be auto or none")
+		return errors.New("must be auto, all or none")
 	}
 }
+
+// On reports whether anything is encrypted.
+func (e *Encryption) On() bool { return *e == EncryptAuto || *e == EncryptAll }
 
 // Member is what nodes know of each other to encrypt.
 type Member struct {
@@ -50,6 +54,8 @@ type Member struct {
 	Endpoint netip.AddrPort // where it takes encrypted packets
 	Port     netip.AddrPort // where members take each other's connections, and pods have no business
 	Alive    bool
+
+	NodeTraffic bool // it takes encrypted connections to its own addresses; older versions do not
 }
 
 // Encrypted is to whose pods this node encrypts, for people.

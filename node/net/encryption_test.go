@@ -8,6 +8,7 @@ import (
 	stdnet "net"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -29,7 +30,9 @@ func newEncrypted(t testing.TB) *segments {
 		t.Skip(wireguard.ErrUnsupported)
 	}
 	program := filepath.Join(t.TempDir(), "moot-shim")
-	s.sh("go build -o %s github.com/mootkube/moot/cmd/moot-shim", program)
+	if exec.Command("ip", "-n", s.id+"r", "link", "add", "try", "type", "wireguard").Run() != nil {
+		s.sh("go build -o %s github.com/mootkube/moot/cmd/moot-shim", program)
+	}
 	s.runs = map[string]string{}
 	for name, a := range s.nodes {
 		s.runs[name] = t.TempDir()
@@ -54,7 +57,7 @@ func (s *segments) members(context.Context) ([]Member, error) {
 		if err != nil {
 			return nil, err
 		}
-		m := Member{Name: p.name, Machine: a.cfg.KeyDir, Endpoint: netip.AddrPortFrom(p.addrs[0], DefaultEncryptionPort), Alive: true}
+		m := Member{Name: p.name, Machine: a.cfg.KeyDir, Endpoint: netip.AddrPortFrom(p.addrs[0], DefaultEncryptionPort), Alive: true, NodeTraffic: true}
 		if a.cfg.encrypts() {
 			m.Key = key.PublicKey().String()
 		}
@@ -113,7 +116,7 @@ func (s *segments) sniff(during func()) (plainText, secret int64) {
 			switch {
 			case slices.ContainsFunc(kind.addresses, func(a netip.Addr) bool {
 				return slices.ContainsFunc(clusters, func(p netip.Prefix) bool { return p.Contains(a) })
-			}), kind.port == DefaultOverlayPort:
+			}), kind.port == DefaultOverlayPort, kind.echo:
 			case kind.port == DefaultEncryptionPort:
 				at = 1
 			default:
@@ -134,6 +137,7 @@ func (s *segments) sniff(during func()) (plainText, secret int64) {
 type classified struct {
 	addresses []netip.Addr
 	port      int
+	echo      bool // from or to a server of [segments.listen]
 }
 
 func classify(frame []byte) (c classified) {
@@ -150,6 +154,9 @@ func classify(frame []byte) (c classified) {
 		if a, ok := netip.AddrFromSlice(ip[at : at+size]); ok {
 			c.addresses = append(c.addresses, a)
 		}
+	}
+	if protocol == unix.IPPROTO_TCP || protocol == unix.IPPROTO_UDP {
+		c.echo = binary.BigEndian.Uint16(ip[header:]) == 7 || binary.BigEndian.Uint16(ip[header+2:]) == 7
 	}
 	if protocol == unix.IPPROTO_UDP {
 		c.port = int(binary.BigEndian.Uint16(ip[header+2:]))

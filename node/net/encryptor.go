@@ -161,8 +161,7 @@ func encryptionOverhead(underlay6 bool) int {
 	return 32 + 8 + 20
 }
 
-// peers are the ends of the other members, with the pod networks behind them, and their own
-// addresses: connections that were open before packets were encrypted go on with these.
+// peers are the ends of the other members, with the pod networks behind them, and their own addresses.
 func (e *encryptor) peers(members []Member, nodes []peer, held []holding) []wireguard.Peer {
 	var out []wireguard.Peer
 	for _, m := range members {

@@ -73,9 +73,30 @@ func (d deviceIndexes) of(index int) device {
 	return byLink
 }
 
+// encryptingDevice has the device that encrypts, if it is there.
+func encryptingDevice() deviceIndexes {
+	devices := deviceIndexes{}
+	if link, err := netlink.LinkByName(WireGuardLink); err == nil {
+		devices[byWireGuard] = link.Attrs().Index
+	}
+	return devices
+}
+
+// mainTable is the routing table that has the routes to pods.
+const mainTable = unix.RT_TABLE_MAIN
+
+func syncRoutes(table int, plan routePlan, devices deviceIndexes) error {
+	have, err := ourRoutes(table, devices)
+	if err != nil {
+		return err
+	}
+	set, remove := diffRoutes(plan.settled(have), have)
+	return applyRoutes(table, set, remove, devices)
+}
+
 // ourRoutes reads back the routes that we set.
-func ourRoutes(devices deviceIndexes) (map[netip.Prefix]hop, error) {
-	list, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Protocol: routeProtocol}, netlink.RT_FILTER_PROTOCOL)
+func ourRoutes(table int, devices deviceIndexes) (map[netip.Prefix]hop, error) {
+	list, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Protocol: routeProtocol, Table: table}, netlink.RT_FILTER_PROTOCOL|netlink.RT_FILTER_TABLE)
 	if err != nil {
 		return nil, fmt.Errorf("list routes: %w", err)
 	}
@@ -97,16 +118,16 @@ func ourRoutes(devices deviceIndexes) (map[netip.Prefix]hop, error) {
 
 // applyRoutes changes the kernel's table. It goes on past a route the kernel
 // refuses, so that one unreachable node does not cut off the others.
-func applyRoutes(set map[netip.Prefix]hop, remove []netip.Prefix, devices deviceIndexes) error {
+func applyRoutes(table int, set map[netip.Prefix]hop, remove []netip.Prefix, devices deviceIndexes) error {
 	var errs []error
 	for _, cidr := range remove {
-		err := netlink.RouteDel(&netlink.Route{Dst: ipNet(cidr), Protocol: routeProtocol})
+		err := netlink.RouteDel(&netlink.Route{Dst: ipNet(cidr), Protocol: routeProtocol, Table: table})
 		if err != nil && !errors.Is(err, syscall.ESRCH) {
 			errs = append(errs, fmt.Errorf("remove route to %s: %w", cidr, err))
 		}
 	}
 	for cidr, next := range set {
-		route := &netlink.Route{Dst: ipNet(cidr), Gw: next.via.AsSlice(), Protocol: routeProtocol}
+		route := &netlink.Route{Dst: ipNet(cidr), Gw: next.via.AsSlice(), Protocol: routeProtocol, Table: table}
 		switch next.by {
 		case byOverlay:
 			route.LinkIndex, route.Flags = devices[byOverlay], int(netlink.FLAG_ONLINK)

@@ -55,27 +55,27 @@ func TestRoutesInKernel(t *testing.T) {
 	}
 	want := map[netip.Prefix]hop{cidr("10.42.1.0/24"): {via: addr("10.0.0.2")}, cidr("10.42.2.0/24"): {via: addr("10.0.0.3")}}
 	for range 2 { // the second time there is nothing to do
-		if err := syncRoutes(routePlan{routes: want}, nil); err != nil {
+		if err := syncRoutes(mainTable, routePlan{routes: want}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
 	want = map[netip.Prefix]hop{cidr("10.42.1.0/24"): {via: addr("10.0.0.7")}}
-	if err := syncRoutes(routePlan{routes: want}, nil); err != nil {
+	if err := syncRoutes(mainTable, routePlan{routes: want}, nil); err != nil {
 		t.Fatal(err)
 	}
-	have, err := ourRoutes(nil)
+	have, err := ourRoutes(mainTable, nil)
 	if err != nil || len(have) != 1 || have[cidr("10.42.1.0/24")].via != addr("10.0.0.7") {
 		t.Fatalf("routes in the kernel %v, %v, want %v", have, err, want)
 	}
 	// A gateway on no link of ours fails, and does not keep the others from being set.
 	want[cidr("10.42.5.0/24")], want[cidr("10.42.6.0/24")] = hop{via: addr("172.31.0.1")}, hop{via: addr("10.0.0.6")}
-	if err := syncRoutes(routePlan{routes: want}, nil); err == nil {
+	if err := syncRoutes(mainTable, routePlan{routes: want}, nil); err == nil {
 		t.Error("an unreachable gateway was accepted")
 	}
-	if have, err := ourRoutes(nil); err != nil || have[cidr("10.42.6.0/24")].via != addr("10.0.0.6") {
+	if have, err := ourRoutes(mainTable, nil); err != nil || have[cidr("10.42.6.0/24")].via != addr("10.0.0.6") {
 		t.Errorf("routes in the kernel %v, %v", have, err)
 	}
-	if err := syncRoutes(routePlan{}, nil); err != nil {
+	if err := syncRoutes(mainTable, routePlan{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	left, err := netlink.RouteList(nil, netlink.FAMILY_V4)

@@ -39,12 +39,19 @@ func Remains(ctx context.Context, cfg Config) ([]reset.Item, error) {
 	if err != nil {
 		return nil, err
 	}
-	routes, err := ourRoutes(nil)
+	routes, err := ourRoutes(mainTable, nil)
 	if err != nil {
 		return nil, err
 	}
 	if len(routes) > 0 {
-		add(fmt.Sprintf("routes to pods of other nodes: %d", len(routes)), func(context.Context) error { return syncRoutes(routePlan{}, nil) })
+		add(fmt.Sprintf("routes to pods of other nodes: %d", len(routes)), func(context.Context) error { return syncRoutes(mainTable, routePlan{}, nil) })
+	}
+	rules, err := hasRule(netlink.FAMILY_ALL)
+	if err != nil {
+		return nil, err
+	}
+	if rules {
+		add(fmt.Sprintf("routing table %d and its rules", nodeTable), func(context.Context) error { return routeNodes(nil) })
 	}
 	for _, name := range devices {
 		add("network device "+name, func(context.Context) error { return removeLink(name) })

@@ -177,7 +177,7 @@ func (s *segments) connect() {
 			if err := setGateway(a.cfg.ClusterCIDRs, gateways); err != nil {
 				return err
 			}
-			return a.connect(plan)
+			return errors.Join(a.connect(plan), a.encryptNodeTraffic(s.t.Context(), plan.own, s.peers, protects))
 		})
 		if err != nil {
 			s.t.Fatalf("connect %s: %v", name, err)

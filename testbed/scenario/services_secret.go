@@ -18,18 +18,20 @@ const (
 )
 
 // secret looks whether packets between pods of different nodes can be read on their way,
-// also those that a node sends on for clients outside.
+// also those to the port of another node, and those that a node sends on for clients outside.
 func (s *shop) secret(ctx context.Context) (string, error) {
 	svc, err := s.service(ctx, "web")
 	if err != nil {
 		return "", err
 	}
 	pods := netip.MustParsePrefix(podNetwork)
+	asker := s.addrs[s.Nodes[len(s.Nodes)-1]] // the node of the pod that asks
+	nodePort := s.nodePorts(svc.Spec.Ports[0].NodePort)[0]
 	var readable, encrypted atomic.Int64
 	var example atomic.Pointer[testbed.Packet]
 	stop, err := s.Capture(func(p testbed.Packet) {
 		switch {
-		case pods.Contains(p.From), pods.Contains(p.To):
+		case pods.Contains(p.From), pods.Contains(p.To), p.From == asker && at(p.To.String(), int32(p.Port)) == nodePort: //nolint:gosec // a port
 			readable.Add(1)
 			example.CompareAndSwap(nil, &p)
 		case p.Protocol == unix.IPPROTO_UDP && p.Port == encryptionPort:
@@ -39,12 +41,12 @@ func (s *shop) secret(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	for _, from := range []place{s.pod, s.hosts[0], s.outside} {
-		to := at(svc.Spec.ClusterIP, 80)
-		if from.name == s.outside.name {
-			to = s.nodePorts(svc.Spec.Ports[0].NodePort)[0]
-		}
-		r, askErr := from.askOne(ctx, question{tries: s.tries}, to)
+	clusterIP := at(svc.Spec.ClusterIP, 80)
+	for _, way := range []struct {
+		from place
+		to   string
+	}{{s.pod, clusterIP}, {s.hosts[0], clusterIP}, {s.pod, nodePort}, {s.outside, nodePort}} {
+		r, askErr := way.from.askOne(ctx, question{tries: s.tries}, way.to)
 		if askErr == nil && r.Tries == 0 {
 			askErr = errors.New("nothing was asked")
 		}

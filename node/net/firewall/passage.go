@@ -23,7 +23,7 @@ type Pods struct {
 // Ports of a node that are the same everywhere.
 const (
 	dnsPort     = 53
-	kubeletPort = 10250 // metrics are read from it
+	KubeletPort = 10250 // metrics are read from it
 )
 
 // passage is what one of our rules accepts.
@@ -43,7 +43,7 @@ func (p Pods) passages(network netip.Prefix, forward bool) []passage {
 		{network: network, protocol: "udp", port: dnsPort},
 		{network: network, protocol: "tcp", port: dnsPort},
 		{network: network, protocol: "tcp", port: p.APIPort},
-		{network: network, protocol: "tcp", port: kubeletPort},
+		{network: network, protocol: "tcp", port: KubeletPort},
 	}
 }
 

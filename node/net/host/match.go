@@ -27,6 +27,7 @@ type family struct {
 	table     *nftables.Table
 	protocol  uint32 // AF_*
 	src, dst  uint32 // where the addresses are in the network header
+	address   nftables.SetDatatype
 	multicast netip.Prefix
 	loopback  netip.Prefix
 }
@@ -36,12 +37,12 @@ func families() [2]family {
 	return [2]family{
 		{
 			table:    &nftables.Table{Name: Table, Family: nftables.TableFamilyIPv4},
-			protocol: unix.AF_INET, src: 12, dst: 16,
+			protocol: unix.AF_INET, src: 12, dst: 16, address: nftables.TypeIPAddr,
 			multicast: netip.MustParsePrefix("224.0.0.0/4"), loopback: netip.MustParsePrefix("127.0.0.0/8"),
 		},
 		{
 			table:    &nftables.Table{Name: Table, Family: nftables.TableFamilyIPv6},
-			protocol: unix.AF_INET6, src: 8, dst: 24,
+			protocol: unix.AF_INET6, src: 8, dst: 24, address: nftables.TypeIP6Addr,
 			multicast: netip.MustParsePrefix("ff00::/8"), loopback: netip.MustParsePrefix("::1/128"),
 		},
 	}
@@ -91,11 +92,34 @@ func (f family) hostPort(p PortMapping, gateway netip.Addr) []expr.Any {
 		}, within(f.dst, only(gateway), expr.CmpOpNeq)...)
 	}
 	number, _ := protocolNumber(p.Protocol)
-	return append(match,
+	return append(match, hasPort(number, destinationPort, p.HostPort)...)
+}
+
+// inSet matches the address at the offset against a set.
+func inSet(offset uint32, set *nftables.Set) []expr.Any {
+	return []expr.Any{
+		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: set.KeyType.Bytes},
+		&expr.Lookup{SourceRegister: registerA, SetName: set.Name, SetID: set.ID},
+	}
+}
+
+func isProtocol(protocol byte) []expr.Any {
+	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: registerA},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: registerA, Data: []byte{number}},
-		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: registerA, Data: port(p.HostPort)},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: registerA, Data: []byte{protocol}},
+	}
+}
+
+// Offsets of the ports in the transport header.
+const (
+	sourcePort      = 0
+	destinationPort = 2
+)
+
+func hasPort(protocol byte, offset uint32, number int) []expr.Any {
+	return append(isProtocol(protocol),
+		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: registerA, Data: port(number)},
 	)
 }
 

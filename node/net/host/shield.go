@@ -67,10 +67,6 @@ func Shield(subnets, clusters []netip.Prefix, own int, members []netip.AddrPort)
 
 // shield adds the rules for members with one port.
 func (f family) shield(conn *nftables.Conn, chain *nftables.Chain, subnet netip.Prefix, members []netip.AddrPort, note string) error {
-	kind := nftables.TypeIPAddr
-	if subnet.Addr().Is6() {
-		kind = nftables.TypeIP6Addr
-	}
 	var elements []nftables.SetElement
 	for _, m := range members {
 		if f.is(m.Addr()) {
@@ -80,13 +76,11 @@ func (f family) shield(conn *nftables.Conn, chain *nftables.Chain, subnet netip.
 	if len(elements) == 0 {
 		return nil
 	}
-	set := &nftables.Set{Table: f.table, Anonymous: true, Constant: true, KeyType: kind}
+	set := &nftables.Set{Table: f.table, Anonymous: true, Constant: true, KeyType: f.address}
 	if err := conn.AddSet(set, elements); err != nil {
 		return fmt.Errorf("make set of members: %w", err)
 	}
-	f.dropTo(conn, chain, int(members[0].Port()), note, append(within(f.src, subnet, expr.CmpOpEq),
-		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseNetworkHeader, Offset: f.dst, Len: kind.Bytes},
-		&expr.Lookup{SourceRegister: registerA, SetName: set.Name, SetID: set.ID}))
+	f.dropTo(conn, chain, int(members[0].Port()), note, append(within(f.src, subnet, expr.CmpOpEq), inSet(f.dst, set)...))
 	return nil
 }
 
