@@ -18,7 +18,7 @@ import (
 )
 
 // ErrStartAgain means that the daemon has to be started again, and that this
-// will help: its address has changed.
+// will help: its address or its keys have changed.
 var ErrStartAgain = errors.New("start the daemon again")
 
 // replica is this node's copy of the cluster's state and its exchange with the
@@ -88,6 +88,7 @@ func (n *Node) serveJoins(r *replica, cfg *gossip.Config, m *membership) error {
 		Tokens:   r.tokens, Registry: r.registry,
 		Live:     func() []join.Live { return liveMembers(r.agent.Members()) },
 		Material: func() (pki.Material, error) { return pki.Export(n.cfg.pkiDir()) },
+		Pin:      r.identity.Pin,
 		Now:      time.Now, Log: n.log,
 	})
 	if err != nil {

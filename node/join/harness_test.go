@@ -124,6 +124,7 @@ func newMemberFor(t testing.TB) *member {
 			ClusterCIDR: Networks{First: netip.MustParsePrefix("10.42.0.0/16")}, ServiceCIDR: Networks{First: netip.MustParsePrefix("10.43.0.0/16")}, ClusterDomain: "cluster.local",
 		},
 		Tokens: m.tokens, Registry: m.registry, Live: func() []Live { return m.live },
+		Pin:      m.identity.Pin,
 		Material: func() (pki.Material, error) { return pki.Export(m.dir) },
 		Now:      m.clock.now, Log: slog.New(slog.NewTextHandler(m.log, nil)),
 	}

@@ -368,6 +368,10 @@ func TestJoiningIsTakenUpDuringARotation(t *testing.T) {
 	if _, err := m.dialer(old).Do(t.Context(), m.address); !errors.Is(err, ErrNotTheCluster) || !strings.Contains(err.Error(), "moot token create") {
 		t.Errorf("with the old token: %v", err)
 	}
+	old.Pin = mustPin(t, m.identity) // anybody can read it from the member's certificate
+	if _, err := m.dialer(old).Do(t.Context(), m.address); err == nil || !strings.Contains(err.Error(), "before the keys were rotated") {
+		t.Errorf("with the old token's secret and the new pin: %v", err)
+	}
 	again, err := m.dialer(m.token(0)).Do(t.Context(), m.address)
 	if err != nil || again.Number != first.Number {
 		t.Fatalf("grant %v, was %v: %v", again, first, err)

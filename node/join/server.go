@@ -40,6 +40,7 @@ type Config struct {
 	Registry *Registry
 	Live     func() []Live                // the members that take part now, this one included or not
 	Material func() (pki.Material, error) // the cluster's keys as they are now
+	Pin      func() (string, error)       // that valid tokens carry: pki.PeerIdentity.Pin
 	Admitted func(Registration)           // told of each new member before it gets its answer; may be nil
 
 	Now func() time.Time
@@ -53,8 +54,8 @@ func (c *Config) Validate() error {
 		return errors.New("validate join config: no name, version or cluster")
 	case !c.Address.IsValid() || !c.Settings.ClusterCIDR.IsValid() || !c.Settings.ServiceCIDR.IsValid() || c.Settings.ClusterDomain == "":
 		return errors.New("validate join config: no address or cluster settings")
-	case c.Tokens == nil || c.Registry == nil || c.Live == nil || c.Material == nil || c.Now == nil || c.Log == nil:
-		return errors.New("validate join config: no tokens, register, members, material, clock or logger")
+	case c.Tokens == nil || c.Registry == nil || c.Live == nil || c.Material == nil || c.Pin == nil || c.Now == nil || c.Log == nil:
+		return errors.New("validate join config: no tokens, register, members, material, pin, clock or logger")
 	}
 	return nil
 }
@@ -147,6 +148,13 @@ func (s *Server) decide(ctx context.Context, req Request) (*Grant, *Refusal, err
 	token, refusal, err := s.cfg.Tokens.check(ctx, req.Token, machine)
 	if err != nil || refusal != nil {
 		return nil, refusal, err
+	}
+	pin, err := s.cfg.Pin()
+	if err != nil {
+		return nil, nil, err
+	}
+	if token.Pin != pin { // the machine checks this, too, but the new pin is no secret
+		return nil, refuse(ReasonToken, "token %s was made before the keys were rotated; make one with `moot token create` on a member", token.ID), nil
 	}
 	if refusal := s.judge(req); refusal != nil {
 		return nil, refusal, nil
