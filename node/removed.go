@@ -1,15 +1,18 @@
 package node
 
 import (
+	"bufio"
 	"context"
 	"crypto/x509"
 	"encoding/json"
+	"net"
 	"net/http"
 	"net/netip"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apiserver/pkg/endpoints/responsewriter"
 
 	"github.com/mootkube/moot/gossip/store"
 	"github.com/mootkube/moot/node/join"
@@ -100,8 +103,34 @@ func (r *removedMachines) filter(next http.Handler) http.Handler {
 			return
 		}
 		defer release()
+		if req.Header.Get("Upgrade") != "" {
+			w = responsewriter.WrapForHTTP1Or2(hijacker{w, func(conn net.Conn) {
+				context.AfterFunc(ctx, func() {
+					if r.refuses(req.TLS.PeerCertificates) {
+						_ = conn.Close() // its user sees the error
+					}
+				})
+			}})
+		}
 		next.ServeHTTP(w, req.WithContext(ctx))
 	})
+}
+
+// hijacker lets a removal close a connection that exec or port-forward has taken over: these
+// do not end with their request's context.
+type hijacker struct {
+	http.ResponseWriter
+	taken func(net.Conn)
+}
+
+func (h hijacker) Unwrap() http.ResponseWriter { return h.ResponseWriter }
+
+func (h hijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := http.NewResponseController(h.ResponseWriter).Hijack()
+	if err == nil {
+		h.taken(conn)
+	}
+	return conn, buffered, err
 }
 
 // note remembers a request while it is served. ok is false for a removed machine.
