@@ -25,7 +25,7 @@ FROM ?= 2219adc 6d2a731
 SUITES ?= bookworm trixie
 ARCH ?= amd64 arm64
 
-ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime drop names traces hosts addresses removed stranger consistency together upgrade packages)
+ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime drop names traces hosts addresses removed rotate stranger consistency together upgrade packages)
 
 .PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-objects sim-hours compare conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
@@ -228,6 +228,9 @@ accept-addresses: bin/accept ## nodes get other addresses, all at once or one th
 
 accept-removed: bin/accept ## a member that is removed while it lives is locked out with all that it has (root)
 	bin/accept removed
+
+accept-rotate: bin/accept ## all keys are replaced under load and under faults; no old one works afterwards (root)
+	bin/accept rotate
 
 accept-stranger: bin/accept ## port scan, garbage, replay, no token: nothing leaks or crashes (root)
 	bin/accept stranger

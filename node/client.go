@@ -91,6 +91,12 @@ func (c Client) RotateKeys(ctx context.Context) (rotation.Status, error) {
 	return s, c.ask(ctx, http.MethodPost, "/keys/rotation", nil, &s)
 }
 
+// RotateAllKeys begins a rotation of all keys, also those of Kubernetes.
+func (c Client) RotateAllKeys(ctx context.Context, grace time.Duration) (rotation.Status, error) {
+	var s rotation.Status
+	return s, c.ask(ctx, http.MethodPost, "/keys/full-rotation?grace="+url.QueryEscape(grace.String()), nil, &s)
+}
+
 // Rotation tells how far the last rotation is.
 func (c Client) Rotation(ctx context.Context) (rotation.Status, error) {
 	var s rotation.Status
@@ -275,6 +281,9 @@ func (c Client) do(ctx context.Context, method, path string, body io.Reader) (*h
 	var p problem
 	if err == nil && json.Unmarshal(text, &p) == nil && p.Error != "" {
 		return nil, errors.New(p.Error)
+	}
+	if resp.StatusCode == http.StatusNotFound {
+		return nil, errors.New("the daemon does not know this request; if it runs an older version than this command, restart it")
 	}
 	return nil, fmt.Errorf("ask the daemon: %s: %s", resp.Status, bytes.TrimSpace(text))
 }

@@ -91,6 +91,13 @@ func (c *control) handle(mux *http.ServeMux) {
 	mux.HandleFunc("GET /conflicts", answers(c, func(r *http.Request, on *Controls) (any, error) { return conflictsOf(r.Context(), on) }))
 	mux.HandleFunc("GET /keys/rotation", answers(c, func(r *http.Request, on *Controls) (any, error) { return on.Rotation.Status(r.Context()) }))
 	mux.HandleFunc("POST /keys/rotation", answers(c, func(r *http.Request, on *Controls) (any, error) { return on.Rotation.Start(r.Context()) }))
+	mux.HandleFunc("POST /keys/full-rotation", answers(c, func(r *http.Request, on *Controls) (any, error) {
+		grace, err := time.ParseDuration(r.URL.Query().Get("grace"))
+		if err != nil {
+			return nil, fmt.Errorf("read grace period: %w", err)
+		}
+		return on.Rotation.StartFull(r.Context(), grace)
+	}))
 	mux.HandleFunc("POST /leave", tells(c, func(r *http.Request, on *Controls, say func(string)) error {
 		if on.Cluster == nil {
 			return errNotHere

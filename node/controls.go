@@ -11,10 +11,7 @@ import (
 	"github.com/mootkube/moot/node/pki/rotation"
 )
 
-const (
-	rotationLook  = 2 * time.Second
-	firstTokenTTL = 24 * time.Hour
-)
+const firstTokenTTL = 24 * time.Hour
 
 // controls are what the commands of an operator work on, once there is an API.
 func (n *Node) controls(keys *pki.Bundle, r *replica, m *membership, rotation *rotation.Runner) *Controls {
@@ -29,53 +26,6 @@ func (n *Node) controls(keys *pki.Bundle, r *replica, m *membership, rotation *r
 
 func (m *membership) settings() join.Settings {
 	return join.Settings{ClusterCIDR: m.ClusterCIDR, ServiceCIDR: m.ServiceCIDR, ClusterDomain: m.ClusterDomain, Kubernetes: m.Kubernetes}
-}
-
-// rotation takes this node through rotations of the members' keys.
-func (n *Node) rotation(r *replica, m *membership) (*rotation.Runner, error) {
-	machine, err := join.Machine(n.cfg.DataDir)
-	if err != nil {
-		return nil, err
-	}
-	return rotation.New(rotation.Config{
-		Name: n.cfg.NodeName, Machine: machine.Hash(), Dir: n.cfg.pkiDir(), Store: r.db,
-		Members: func(ctx context.Context) (map[string]string, error) {
-			list, err := r.registry.List(ctx)
-			machines := make(map[string]string, len(list))
-			for _, m := range list {
-				machines[m.Name] = m.Machine
-			}
-			return machines, err
-		},
-		Leads: func() bool { return leads(r.agent) },
-		Taken: func(ctx context.Context, stage rotation.Stage) error {
-			if err := n.takeKeys(r, m); err != nil || stage != rotation.StageIssue {
-				return err
-			}
-			return n.renewEncryption(ctx, r, m)
-		},
-		Now: time.Now, Log: n.log, Every: rotationLook,
-	})
-}
-
-func rotationPart(r *rotation.Runner) part {
-	return part{name: "key rotation", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
-		ready()
-		return r.Run(ctx)
-	}}
-}
-
-// takeKeys puts keys to use that were written to the directory: certificates
-// are read at each handshake anyway.
-func (n *Node) takeKeys(r *replica, m *membership) error {
-	if _, err := n.issueKeys(m); err != nil {
-		return fmt.Errorf("issue certificates: %w", err)
-	}
-	keys, err := r.identity.GossipKeys()
-	if err != nil {
-		return err
-	}
-	return r.agent.SetKeys(keys)
 }
 
 // joinCommand makes a token and the command another machine joins with, or is

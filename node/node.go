@@ -109,6 +109,9 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	if err := n.cfg.bypassProxy(); err != nil {
 		return err
 	}
+	if err := pki.InstallPending(n.cfg.pkiDir()); err != nil {
+		return fmt.Errorf("install new keys: %w", err)
+	}
 	keys, err := n.issueKeys(member)
 	if err != nil {
 		return fmt.Errorf("prepare keys: %w", err)

@@ -91,7 +91,7 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	if err != nil {
 		return err
 	}
-	rotation, err := n.rotation(r, m)
+	rotation, err := n.rotation(keys, r, m)
 	if err != nil {
 		return err
 	}

@@ -60,7 +60,11 @@ func receiveBackup(r *http.Request, on *Controls, say func(string)) error {
 		return fmt.Errorf("keep the backup aside: %w", err)
 	}
 	report := &restoreReport{dry: r.URL.Query().Get("dry-run") == "true"}
-	if err := mergeBackup(r.Context(), on.Store, spool, report, say); err != nil {
+	material, err := pki.Export(on.PKIDir)
+	if err != nil {
+		return err
+	}
+	if err := mergeBackup(r.Context(), on.Store, material, spool, report, say); err != nil {
 		return fmt.Errorf("%w; until then: %s", err, report)
 	}
 	say(report.String())
@@ -75,7 +79,7 @@ type mergeStore interface {
 
 // mergeBackup puts what is missing or different, a key at a time and only if
 // nothing else wrote it meanwhile. Nothing is removed.
-func mergeBackup(ctx context.Context, s mergeStore, file io.ReadSeeker, report *restoreReport, say func(string)) error {
+func mergeBackup(ctx context.Context, s mergeStore, material pki.Material, file io.ReadSeeker, report *restoreReport, say func(string)) error {
 	others := map[string]string{} // identities of objects that were made anew, by those of then
 	err := eachKey(file, func(key, came []byte) error {
 		have, err := s.Range(ctx, store.RangeRequest{Key: key})
@@ -92,7 +96,7 @@ func mergeBackup(ctx context.Context, s mergeStore, file io.ReadSeeker, report *
 	}
 	told := time.Now()
 	return eachKey(file, func(key, came []byte) error {
-		if err := mergeKey(ctx, s, key, backup.WithOwners(came, others), report); err != nil {
+		if err := mergeKey(ctx, s, material, key, backup.WithOwners(came, others), report); err != nil {
 			return err
 		}
 		if time.Since(told) > progressEvery {
@@ -124,7 +128,18 @@ func eachKey(file io.ReadSeeker, do func(key, value []byte) error) error {
 	}
 }
 
-func mergeKey(ctx context.Context, s mergeStore, key, came []byte, report *restoreReport) error {
+// hasStaleToken reports whether an object is a Secret whose token was signed with another key
+// than the cluster's.
+func hasStaleToken(value []byte, material pki.Material) bool {
+	token := backup.Token(value)
+	return token != "" && !material.Issued(token)
+}
+
+func mergeKey(ctx context.Context, s mergeStore, material pki.Material, key, came []byte, report *restoreReport) error {
+	stale := hasStaleToken(came, material)
+	if stale {
+		came = backup.WithoutToken(came)
+	}
 	for range restoreTries {
 		have, err := s.Range(ctx, store.RangeRequest{Key: key})
 		if err != nil {
@@ -136,6 +151,9 @@ func mergeKey(ctx context.Context, s mergeStore, key, came []byte, report *resto
 			held, mod = have.KVs[0].Value, have.KVs[0].ModRevision
 		}
 		value, verdict := backup.Place(string(key), came, held, string(uuid.NewUUID()))
+		if stale && held != nil {
+			verdict = backup.Skip // the token that is in use stays
+		}
 		if report.dry || verdict == backup.Same || verdict == backup.Skip {
 			report.note(verdict)
 			return nil
@@ -211,11 +229,20 @@ func RestoreBackup(ctx context.Context, cfg Config, path string, newKeys bool, s
 		return Restored{}, err
 	}
 	defer in.Close()
+	material := in.Material.Settled() // no rotation goes on in the new cluster
+	if newKeys {
+		material, err = pki.NewMaterial(time.Now())
+	} else {
+		material.Peers, err = pki.NewPeers(time.Now())
+	}
+	if err != nil {
+		return Restored{}, err
+	}
 	pkiDir := filepath.Join(cfg.DataDir, "pki")
 	if err := pki.BeginImport(pkiDir); err != nil { // from here on a start refuses the directory
 		return Restored{}, err
 	}
-	keys, err := fillStore(ctx, cfg, in, newKeys, say)
+	keys, err := fillStore(ctx, cfg, in, material, say)
 	if err != nil {
 		return Restored{}, fmt.Errorf("%w; remove %s before the next try", err, cfg.DataDir)
 	}
@@ -224,15 +251,6 @@ func RestoreBackup(ctx context.Context, cfg Config, path string, newKeys bool, s
 		Name: cfg.NodeName, Number: firstNumber, ClusterCIDR: settings.ClusterCIDR, ServiceCIDR: settings.ServiceCIDR,
 		ClusterDomain: settings.ClusterDomain, Kubernetes: api.Minor(), Complete: true,
 	}); err != nil {
-		return Restored{}, err
-	}
-	material := in.Material
-	if newKeys {
-		material, err = pki.NewMaterial(time.Now())
-	} else {
-		material.Peers, err = pki.NewPeers(time.Now())
-	}
-	if err != nil {
 		return Restored{}, err
 	}
 	if err := pki.Import(pkiDir, material); err != nil { // and from here on it does not
@@ -252,7 +270,7 @@ func unused(dir string) error {
 }
 
 // fillStore writes a backup into a new store, with this node as the only member.
-func fillStore(ctx context.Context, cfg Config, in *backup.Reader, newKeys bool, say func(string)) (keys int, err error) {
+func fillStore(ctx context.Context, cfg Config, in *backup.Reader, material pki.Material, say func(string)) (keys int, err error) {
 	machine, err := join.Machine(cfg.DataDir)
 	if err != nil {
 		return 0, err
@@ -270,7 +288,7 @@ func fillStore(ctx context.Context, cfg Config, in *backup.Reader, newKeys bool,
 		stop()
 		err = errors.Join(err, <-ran, db.Close())
 	}()
-	if keys, err = copyKeys(ctx, db, in, newKeys, say); err != nil {
+	if keys, err = copyKeys(ctx, db, in, material, say); err != nil {
 		return keys, err
 	}
 	_, err = join.NewRegistry(db, time.Now).Settle(ctx, join.Self{
@@ -279,7 +297,7 @@ func fillStore(ctx context.Context, cfg Config, in *backup.Reader, newKeys bool,
 	return keys, err
 }
 
-func copyKeys(ctx context.Context, db *store.Store, in *backup.Reader, newKeys bool, say func(string)) (int, error) {
+func copyKeys(ctx context.Context, db *store.Store, in *backup.Reader, material pki.Material, say func(string)) (int, error) {
 	var batch store.Txn
 	told, size, keys := time.Now(), 0, 0
 	flush := func() error {
@@ -310,7 +328,7 @@ func copyKeys(ctx context.Context, db *store.Store, in *backup.Reader, newKeys b
 		if verdict == backup.Skip {
 			continue // of the old cluster's machines
 		}
-		if newKeys {
+		if hasStaleToken(value, material) {
 			value = backup.WithoutToken(value)
 		}
 		if size+len(key)+len(value) > restoreBytes || len(batch.Then) >= restoreKeys {

@@ -103,6 +103,12 @@ func (b *board) start() (degraded []string) {
 	return slices.Clone(b.status.Degraded)
 }
 
+func (b *board) hasStarted() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.started
+}
+
 func (b *board) judgeLocked() {
 	if b.started {
 		b.status.Ready, b.status.Reason = len(b.status.Degraded) == 0, strings.Join(b.status.Degraded, "; ")

@@ -27,6 +27,7 @@ type Config struct {
 	Controllers, Scheduler, Leader string
 
 	CACert, CAKey     string         // root of the cluster; signs certificate requests
+	SignerCert        string         // the certificate of CAKey alone; needed if CACert holds several
 	ServiceAccountKey string         // signs service account tokens
 	ClusterCIDRs      []netip.Prefix // of pods, one or one of each family; each node takes a part
 	ServiceCIDRs      []netip.Prefix

@@ -1,6 +1,7 @@
 package sched
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -62,7 +63,7 @@ func (c *Config) controllerFlags(kubeconfig string) component {
 			"controller-shutdown-timeout=" + c.StopWithin.String(),
 		},
 		unless: map[string]string{
-			"cluster-signing-cert-file": c.CACert,
+			"cluster-signing-cert-file": cmp.Or(c.SignerCert, c.CACert),
 			"cluster-signing-key-file":  c.CAKey,
 			"node-monitor-period":       nodeCheckPeriod.String(),
 			"node-monitor-grace-period": c.NodeGrace.String(), // see [Config.takeOver]

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -16,7 +17,7 @@ import (
 func newKeys() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "keys",
-		Short:   "Rotate the keys that members recognise each other by",
+		Short:   "Rotate the cluster's keys",
 		Example: "  sudo moot keys rotate\n  sudo moot keys status",
 	}
 	cmd.AddCommand(newKeysRotate(), newKeysStatus())
@@ -25,31 +26,39 @@ func newKeys() *cobra.Command {
 
 func newKeysRotate() *cobra.Command {
 	opts := options{Config: node.DefaultConfig()}
-	var wait bool
+	var wait, all bool
+	var grace time.Duration
 	cmd := &cobra.Command{
 		Use:   "rotate",
-		Short: "Replace the members' authority, certificates and gossip key without downtime",
-		Long: `Replace what members recognise each other by: the authority of their
-certificates, every member's certificate, and the gossip key. All members first
-learn to accept the new, then use it, then forget the old, each step once every
-registered member has taken the one before. A member that is away, and a machine
-that was let in and has not started yet, holds the rotation up until it is there
-or was removed (moot remove). One that was removed joins again with a new token
-and an empty data directory. Join tokens made before are useless afterwards.
+		Short: "Replace the members' keys, or with --all every key, while pods keep running",
+		Long: `Replace the members' authority and certificates, the gossip key and the WireGuard
+keys. Join tokens stop working. Kubeconfigs and service account tokens stay valid.
 
-Not replaced: the Kubernetes authorities and the service account key, which
-kubeconfigs, pods and issued tokens depend on. The certificates that nodes issue
-from them are renewed by themselves in the second half of their three years.
-Rotation does not lock out one who has the old keys while it happens: such a one
-is a member. Remove a lost member first.`,
+--all also replaces the Kubernetes authorities and the service account key. Use it
+after a machine, a backup or a kubeconfig was lost. Each daemon restarts three times,
+one at a time, while the others serve; pods keep running and get new tokens. Each
+node's kubeconfig is renewed. Copies of it, and all other certificates and tokens
+that were issued before, stop working.
+
+All members first accept the new keys, then use them, then drop the old ones. A member
+that is down holds the rotation up until it is back or removed. Every member gets the
+new keys, so remove a lost machine first (moot remove).`,
 		Example: `  sudo moot keys rotate
-  sudo moot keys rotate --wait=false && sudo moot keys status`,
+  sudo moot remove stolen && sudo moot keys rotate --all
+  sudo moot keys rotate --all --grace 24h --wait=false   # a day to hand out new kubeconfigs
+  sudo moot keys status`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := opts.load(cmd.Flags()); err != nil {
 				return err
 			}
-			s, err := opts.client().RotateKeys(cmd.Context())
+			start := opts.client().RotateKeys
+			if all {
+				start = func(ctx context.Context) (rotation.Status, error) { return opts.client().RotateAllKeys(ctx, grace) }
+			} else if cmd.Flags().Changed("grace") {
+				return errors.New("--grace needs --all")
+			}
+			s, err := start(cmd.Context())
 			if err != nil {
 				return err
 			}
@@ -62,22 +71,30 @@ is a member. Remove a lost member first.`,
 	}
 	opts.addSomeFlags(cmd.Flags(), "state-dir")
 	cmd.Flags().BoolVar(&wait, "wait", true, "wait until the rotation has ended; it goes on without")
+	cmd.Flags().BoolVar(&all, "all", false, "also replace the Kubernetes authorities and the service account key")
+	cmd.Flags().DurationVar(&grace, "grace", rotation.DefaultGrace, "with --all: how long old kubeconfigs and tokens still work after all nodes use the new keys")
 	return cmd
 }
 
-// waitForRotation prints each stage, and every two seconds who is waited for.
-func waitForRotation(ctx context.Context, client node.Client, s rotation.Status) error {
-	id, last, told := s.ID, "", time.Now()
+const (
+	repeatProgress = 10 * time.Second // while nothing changes
+	restartWithin  = 5 * time.Minute  // the daemon restarts during a full rotation
+)
+
+// waitForRotation prints the rotation's progress until it ends.
+func waitForRotation(ctx context.Context, client node.Client, began rotation.Status) error {
+	line, last := rotationLine(began), ""
+	told, answered := time.Now(), time.Now()
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
-	for {
-		line := rotationLine(s)
-		if stage, _, _ := strings.Cut(line, ","); stage != last || time.Since(told) >= 2*time.Second {
+	for done := false; ; {
+		if line != last || time.Since(told) >= repeatProgress {
 			fmt.Fprintln(os.Stderr, printable(line))
-			last, told = stage, time.Now()
+			last, told = line, time.Now()
 		}
-		if s.ID != id || s.Stage == rotation.StageDone {
+		if done {
 			fmt.Println("rotated; join tokens made before are useless now")
+			printAffected(began)
 			return nil
 		}
 		select {
@@ -85,10 +102,32 @@ func waitForRotation(ctx context.Context, client node.Client, s rotation.Status)
 			return fmt.Errorf("stopped waiting; the rotation goes on, see moot keys status: %w", context.Cause(ctx))
 		case <-tick.C:
 		}
-		var err error
-		if s, err = client.Rotation(ctx); err != nil {
-			return err
+		s, err := client.Rotation(ctx)
+		switch {
+		case err != nil && (!began.All || time.Since(answered) > restartWithin):
+			return fmt.Errorf("stopped waiting; the rotation goes on, see moot keys status: %w", err)
+		case err != nil:
+			line = "waiting for this node's daemon to restart"
+		case began.All && s.ID != began.ID:
+			return errors.New("another rotation was started and took this one's place; see moot keys status")
+		default:
+			line, answered, done = rotationLine(s), time.Now(), s.ID != began.ID || s.Stage == rotation.StageDone
 		}
+	}
+}
+
+// printAffected says what a full rotation leaves to the administrator.
+func printAffected(s rotation.Status) {
+	if !s.All {
+		return
+	}
+	fmt.Println("Each node's kubeconfig and the tokens of pods are renewed automatically. To do once stage 2 is complete:")
+	for _, line := range append([]string{
+		"copy the kubeconfig again wherever a copy is used, such as ~/.kube/config",
+		"issue users' certificates and the tokens of `kubectl create token` again",
+		"make a new backup when the rotation has ended: earlier ones hold the old keys",
+	}, s.Affected...) {
+		fmt.Println("  -", printable(line))
 	}
 }
 
@@ -130,6 +169,7 @@ func printRotation(s rotation.Status) {
 		return
 	}
 	fmt.Printf("%s; begun %s by %s\n", rotationLine(s), s.Started.Local().Format(time.DateTime), s.By)
+	printAffected(s)
 }
 
 func rotationLine(s rotation.Status) string {
@@ -139,8 +179,13 @@ func rotationLine(s rotation.Status) string {
 		rotation.StageDrop:  "stage 3 of 3: members forget the old keys",
 		rotation.StageDone:  "all members use the new keys alone",
 	}[s.Stage]
-	if len(s.Waiting) > 0 {
+	switch {
+	case s.InTurn() && len(s.Waiting) > 1:
+		line += ", waiting for " + s.Waiting[0] + ", then " + strings.Join(s.Waiting[1:], ", ")
+	case len(s.Waiting) > 0:
 		line += ", waiting for " + strings.Join(s.Waiting, ", ")
+	case s.All && s.Stage == rotation.StageIssue:
+		line = fmt.Sprintf("stage 2 of 3 is complete: clients get %s to change to the new keys", time.Duration(s.GraceSeconds)*time.Second)
 	}
 	return line
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/mootkube/moot/node/pki/rotation"
 )
 
 // startsVariable counts, for the program that replaces this one, how often that
@@ -47,8 +49,8 @@ func startAgain(err error, asked bool) error {
 
 // replace returns only if it fails.
 func (r restart) replace() error {
-	starts, _ := strconv.Atoi(os.Getenv(startsVariable)) // absent: the first time
-	if r.ran > loopWithin {
+	starts, _ := strconv.Atoi(os.Getenv(startsVariable))               // absent: the first time
+	if r.ran > loopWithin || errors.Is(r.cause, rotation.ErrRestart) { // planned, and once for each stage
 		starts = 0
 	}
 	if starts++; starts > maxStarts {

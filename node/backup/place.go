@@ -100,11 +100,28 @@ func WithOwners(value []byte, now map[string]string) []byte {
 	return object.encode()
 }
 
+// Token is the service account token in a Secret that Kubernetes fills, else empty.
+func Token(value []byte) string {
+	if !bytes.Contains(value, []byte("service-account-token")) {
+		return "" // spares decoding all other objects
+	}
+	var secret struct {
+		Kind, Type string
+		Data       map[string][]byte
+	}
+	if json.Unmarshal(value, &secret) != nil || secret.Kind != "Secret" || secret.Type != tokenType {
+		return ""
+	}
+	return string(secret.Data["token"])
+}
+
+const tokenType = "kubernetes.io/service-account-token"
+
 // WithoutToken is a Secret with a service account's token without it, for the controllers to
 // make another; all else is value itself.
 func WithoutToken(value []byte) []byte {
 	object, _ := decodeObject(value)
-	if object.fields["kind"] != "Secret" || object.fields["type"] != "kubernetes.io/service-account-token" {
+	if object.fields["kind"] != "Secret" || object.fields["type"] != tokenType {
 		return value
 	}
 	data, _ := object.fields["data"].(map[string]any)

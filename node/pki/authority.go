@@ -25,6 +25,9 @@ const (
 type authority struct {
 	cert *x509.Certificate
 	key  crypto.Signer
+
+	others      [][]byte // PEM certificates of other authorities that are accepted beside it
+	crossSigned [][]byte // PEM certificates that lead from earlier authorities to this one
 }
 
 // ensureAuthority loads the authority at base.crt and base.key, or makes it
@@ -74,6 +77,7 @@ func ensureAuthority(dir, base, name string, now time.Time) (*authority, error) 
 	if err != nil {
 		return nil, err
 	}
+	a.crossSigned = blocks(keyPEM, certBlock)
 	return a, writeFile(certPath, encodeCert(a.cert))
 }
 
@@ -92,7 +96,7 @@ func parseAuthority(certPEM, keyPEM []byte) (*authority, error) {
 	if !cert.IsCA {
 		return nil, errors.New("not the certificate of an authority")
 	}
-	return &authority{cert: cert, key: key}, nil
+	return &authority{cert: cert, key: key, others: blocks(certPEM, certBlock)[1:], crossSigned: blocks(keyPEM, certBlock)}, nil
 }
 
 func (a *authority) usable(now time.Time) error {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
@@ -18,6 +19,7 @@ const (
 	frontProxyBase = "front-proxy-ca"
 	caName         = "moot-ca"
 	frontProxyName = "moot-front-proxy-ca"
+	signerFile     = "ca-signer.pem"
 	saKeyFile      = "service-account.key"
 	saPublicFile   = "service-account.pub"
 	joiningFile    = "joining" // there while [Import] is at work
@@ -28,8 +30,9 @@ type Pair struct{ Cert, Key string }
 
 // Bundle is where everything is, as absolute paths.
 type Bundle struct {
-	CA           Pair // signs every client and server of the cluster
-	FrontProxyCA Pair // signs the API servers towards extension API servers
+	CA           Pair   // signs every client and server of the cluster
+	FrontProxyCA Pair   // signs the API servers towards extension API servers
+	Signer       string // the one certificate in CA.Cert that CA.Key belongs to
 
 	// Cluster is the cluster's id; it outlives every rotation. Peers is the file
 	// that members recognise each other by, Peer this node's certificate among
@@ -103,6 +106,9 @@ func (e *ensurer) ensureAll() error {
 		return err
 	}
 	e.bundle.CA, e.bundle.FrontProxyCA = e.pair(caBase), e.pair(frontProxyBase)
+	if err := e.ensureSigner(); err != nil {
+		return err
+	}
 	if err := e.ensureServiceAccountKey(); err != nil {
 		return err
 	}
@@ -146,6 +152,21 @@ func (e *ensurer) ensureAll() error {
 	return e.ensureKubeconfig(e.params.AdminKubeconfig, admin)
 }
 
+// ensureSigner keeps the signing certificate in a file of its own while others are accepted
+// beside it: upstream's signer refuses a file with several.
+func (e *ensurer) ensureSigner() error {
+	path, want := filepath.Join(e.dir, signerFile), encodeCert(e.ca.cert)
+	if len(e.ca.others) == 0 {
+		e.bundle.Signer = e.bundle.CA.Cert
+		return os.RemoveAll(path)
+	}
+	e.bundle.Signer = path
+	if have, err := readFile(path); err != nil || bytes.Equal(have, want) {
+		return err
+	}
+	return writeFile(path, want)
+}
+
 // ensureServiceAccountKey loads or makes the key that signs service account
 // tokens; the public half is written from it.
 func (e *ensurer) ensureServiceAccountKey() error {
@@ -181,6 +202,7 @@ func (e *ensurer) ensureServiceAccountKey() error {
 	if err != nil {
 		return err
 	}
+	want = append(want, slices.Concat(blocks(keyPEM, publicBlock)...)...)
 	if !bytes.Equal(publicPEM, want) {
 		if err := writeFile(publicPath, want); err != nil {
 			return err

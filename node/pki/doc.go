@@ -15,8 +15,9 @@
 // [PeerIdentity]), which signs nothing else: what an API client holds makes no
 // member, and the reverse. That authority and the gossip keys can be replaced
 // while all members run, in three [Stages]; node/pki/rotation walks them
-// through. The Kubernetes authorities and the service account key are not
-// replaced: running pods, kubeconfigs and issued tokens depend on them.
+// through. A full rotation ([PlanFullRotation]) also replaces the Kubernetes
+// authorities and the service account key. Each of its stages takes a restart:
+// [SetPending], then [InstallPending].
 //
 // The package starts no goroutine and reads no clock; the caller passes the
 // time and makes sure that one process at a time works on the directory.

@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 
 	"k8s.io/client-go/tools/clientcmd"
@@ -46,7 +47,7 @@ func (e *ensurer) ensureKubeconfig(path string, config *clientcmdapi.Config) err
 func (e *ensurer) kubeconfig(user string, identity Pair) *clientcmdapi.Config {
 	server := "https://" + net.JoinHostPort("127.0.0.1", strconv.Itoa(e.params.APIPort))
 	config := clientcmdapi.NewConfig()
-	config.Clusters[clusterName] = &clientcmdapi.Cluster{Server: server, CertificateAuthorityData: encodeCert(e.ca.cert)}
+	config.Clusters[clusterName] = &clientcmdapi.Cluster{Server: server, CertificateAuthorityData: append(encodeCert(e.ca.cert), slices.Concat(e.ca.others...)...)}
 	config.AuthInfos[user] = &clientcmdapi.AuthInfo{ClientCertificate: identity.Cert, ClientKey: identity.Key}
 	config.Contexts[clusterName] = &clientcmdapi.Context{Cluster: clusterName, AuthInfo: user}
 	config.CurrentContext = clusterName

@@ -89,6 +89,9 @@ func (a *authority) certify(l leaf, key crypto.Signer, now time.Time) ([]byte, e
 	if err != nil {
 		return nil, fmt.Errorf("issue certificate for %s: %w", l.user, err)
 	}
+	if l.server() {
+		return append(encodeCert(cert), slices.Concat(a.crossSigned...)...), nil
+	}
 	return encodeCert(cert), nil
 }
 

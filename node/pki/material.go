@@ -13,6 +13,10 @@ import (
 // Material is what all members of a cluster share: its authorities, its service
 // account key and what members recognise each other by, each as PEM. Whoever
 // has it is the cluster.
+//
+// The first block of each Kubernetes part signs. During a full rotation it is followed by what
+// else is accepted: a certificate by another certificate, the service account key by a public
+// key. After one, CAKey is followed by its cross-signed certificates.
 type Material struct {
 	CACert, CAKey                 []byte
 	FrontProxyCert, FrontProxyKey []byte
@@ -130,7 +134,7 @@ func BeginImport(dir string) error {
 
 // Import writes a cluster's material into dir, before the first [Ensure]. After
 // an interruption it completes when called again with the same material. A
-// member that was away while the members' keys rotated gets the new ones. It
+// member that was away while keys rotated gets the new ones. It
 // returns [ErrOtherCluster] and changes nothing when dir belongs elsewhere.
 func Import(dir string, m Material) error {
 	if err := m.Validate(); err != nil {
@@ -139,19 +143,21 @@ func Import(dir string, m Material) error {
 	if err := prepareDir(dir); err != nil {
 		return err
 	}
+	peers, err := readFile(filepath.Join(dir, PeersFile))
+	if err != nil {
+		return err
+	}
+	sameCluster := Material{Peers: peers}.ClusterID() == m.ClusterID()
 	missing := 0
 	for _, f := range m.files() {
 		have, err := readFile(filepath.Join(dir, f.name))
 		switch {
 		case err != nil:
 			return err
-		case have == nil:
+		case bytes.Equal(have, *f.data):
+		case have == nil, sameCluster: // or rotated since
 			missing++
-		case f.name == PeersFile && (Material{Peers: have}).ClusterID() == m.ClusterID():
-			if !bytes.Equal(have, *f.data) {
-				missing++ // keys of the same cluster, rotated since
-			}
-		case !bytes.Equal(have, *f.data):
+		default:
 			return fmt.Errorf("import cluster keys into %s: %w", dir, ErrOtherCluster)
 		}
 	}

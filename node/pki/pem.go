@@ -45,6 +45,16 @@ func encodeCert(cert *x509.Certificate) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: certBlock, Bytes: cert.Raw})
 }
 
+// blocks returns the PEM blocks of one type, each encoded.
+func blocks(data []byte, kind string) (found [][]byte) {
+	for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type == kind {
+			found = append(found, pem.EncodeToMemory(block))
+		}
+	}
+	return found
+}
+
 func decodeKey(data []byte) (crypto.Signer, error) {
 	block, _ := pem.Decode(data)
 	if block == nil || block.Type != keyBlock {

@@ -17,6 +17,8 @@ type Stages struct {
 	Trust []byte // the new authority and gossip key are accepted; the old ones are used
 	Issue []byte // the new ones are used; the old ones are accepted
 	Drop  []byte // the new ones alone
+
+	Full *[3]Material `json:",omitempty"` // of a full rotation: all keys at these stages
 }
 
 // PlanRotation draws a new peer authority and a new gossip key and lays out how
@@ -112,13 +114,9 @@ func (p *peers) equal(o *peers) bool {
 }
 
 // SealingKey derives from the Kubernetes authority's key, which every member
-// holds and no rotation replaces, a key to encrypt what only members may read.
-func SealingKey(dir string) ([]byte, error) {
-	keyPEM, err := readFile(filepath.Join(dir, caBase+".key"))
-	if err != nil {
-		return nil, err
-	}
-	key, err := decodeKey(keyPEM)
+// holds, a key to encrypt what only members may read.
+func (m Material) SealingKey() ([]byte, error) {
+	key, err := decodeKey(m.CAKey)
 	if err != nil {
 		return nil, fmt.Errorf("derive sealing key: %w", err)
 	}

@@ -139,6 +139,7 @@ func trials() []trial {
 		{"addresses", "nodes get other addresses, running and switched off, and are one cluster again", addressesTrial, []int{3}},
 		{"hosts", "with usual firewalls: reload, another address, reset; the machine is as it was", hostsTrial, []int{1}},
 		{"removed", "new namespaces let in no privileged pods; a member that is removed while it lives is locked out with all that it has", removedTrial, []int{3}},
+		{"rotate", "all keys are replaced under load, then under faults; no old one works afterwards", rotateTrial, []int{3}},
 		{"stranger", "port scan, garbage, replayed packets, no token: nothing leaks, nothing crashes", strangerTrial, nil},
 		{"consistency", "clients on all nodes are answered as by one etcd, while leaders fail", consistencyTrial, nil},
 		{"together", "clients that act at the same moment through different nodes are answered as by one etcd", togetherTrial, nil},
@@ -335,6 +336,13 @@ func tracesTrial(ctx context.Context, b *scenario.Bed, _ settings) error { retur
 
 func removedTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
 	return errors.Join(b.Guarded(ctx), b.Removed(ctx))
+}
+
+func rotateTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
+	if err := b.RotateAll(ctx, false); err != nil {
+		return err
+	}
+	return b.RotateAll(ctx, true)
 }
 
 func strangerTrial(ctx context.Context, b *scenario.Bed, _ settings) error {

@@ -2,12 +2,9 @@ package scenario
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -37,7 +34,11 @@ func (b *Bed) Guarded(ctx context.Context) error {
 func (b *Bed) Removed(ctx context.Context) error {
 	via, gone := b.Nodes[0], b.Nodes[len(b.Nodes)-1]
 	others := b.Others(gone)
-	if err := b.knocks(ctx, gone, others, true); err != nil {
+	keys, err := b.keysOf(gone)
+	if err != nil {
+		return err
+	}
+	if err := b.tryKeys(ctx, keys, others, true); err != nil {
 		return fmt.Errorf("a member is not let in: %w", err)
 	}
 	if _, err := b.on(ctx, via, nil, "moot", "remove", gone); err == nil {
@@ -53,7 +54,7 @@ func (b *Bed) Removed(ctx context.Context) error {
 		return err
 	}
 	var stopped time.Duration
-	err := b.every(ctx, 50*time.Millisecond, gone+" stops", func(ctx context.Context) error {
+	err = b.every(ctx, 50*time.Millisecond, gone+" stops", func(ctx context.Context) error {
 		stopped = time.Since(began)
 		return b.hasStopped(ctx, gone)
 	})
@@ -66,7 +67,7 @@ func (b *Bed) Removed(ctx context.Context) error {
 	case <-time.After(10 * time.Second):
 		return errors.New("what it watches on another node goes on")
 	}
-	if err := b.knocks(ctx, gone, others, false); err != nil {
+	if err := b.tryKeys(ctx, keys, others, false); err != nil {
 		return err
 	}
 	b.Printf("its certificates and its kubeconfig are refused at the API, the kubelet and the members' port of %s", strings.Join(others, ", "))
@@ -107,85 +108,4 @@ func (b *Bed) api(node string) string {
 		return err.Error()
 	}
 	return net.JoinHostPort(addr.String(), "6443")
-}
-
-// knocks tries each port of others with what the disk of a node holds.
-func (b *Bed) knocks(ctx context.Context, with string, others []string, welcome bool) error {
-	pki := func(name string) string { return b.File(with, "/var/lib/moot/pki/"+name) }
-	admin, err := tls.LoadX509KeyPair(pki("admin.crt"), pki("admin.key"))
-	if err != nil {
-		return err
-	}
-	peer, err := tls.LoadX509KeyPair(pki("peer.crt"), pki("peer.key"))
-	if err != nil {
-		return err
-	}
-	var errs []error
-	for _, node := range others {
-		addr, err := b.Addr(node)
-		if err != nil {
-			return err
-		}
-		for what, try := range map[string]func() error{
-			"the API": func() error {
-				return b.fetch(ctx, admin, "https://"+net.JoinHostPort(addr.String(), "6443")+"/api/v1/nodes")
-			},
-			"the kubelet":       func() error { return b.fetch(ctx, admin, "https://"+net.JoinHostPort(addr.String(), "10250")+"/pods") },
-			"the members' port": func() error { return b.greet(ctx, peer, net.JoinHostPort(addr.String(), port)) },
-		} {
-			if err := try(); (err == nil) != welcome {
-				errs = append(errs, fmt.Errorf("%s of %s: let in %v, %w", what, node, err == nil, err))
-			}
-		}
-	}
-	return errors.Join(errs...)
-}
-
-func (b *Bed) fetch(ctx context.Context, cert tls.Certificate, url string) error {
-	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{
-		DisableKeepAlives: true,
-		TLSClientConfig:   &tls.Config{Certificates: []tls.Certificate{cert}, InsecureSkipVerify: true}, //nolint:gosec // who answers does not matter
-		DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			return b.Dial(ctx, "", network, addr)
-		},
-	}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = resp.Body.Close() }()
-	if resp.StatusCode != http.StatusOK {
-		return fmt.Errorf("it answers %s", resp.Status)
-	}
-	return nil
-}
-
-// greet opens a stream of the membership: a member's stays open until it has said something.
-func (b *Bed) greet(ctx context.Context, cert tls.Certificate, addr string) error {
-	raw, err := b.Dial(ctx, "", "tcp", addr)
-	if err != nil {
-		return err
-	}
-	conn := tls.Client(raw, &tls.Config{
-		Certificates: []tls.Certificate{cert}, NextProtos: []string{"moot-gossip"}, InsecureSkipVerify: true, //nolint:gosec // likewise
-	})
-	defer func() { _ = conn.Close() }()
-	if err := conn.SetDeadline(time.Now().Add(2 * time.Second)); err != nil {
-		return err
-	}
-	if err := conn.HandshakeContext(ctx); err != nil {
-		return err
-	}
-	_, err = conn.Read(make([]byte, 1))
-	if errors.Is(err, io.EOF) {
-		return errors.New("it hangs up")
-	}
-	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
-		return nil // it waits
-	}
-	return err
 }

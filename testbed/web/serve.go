@@ -24,6 +24,7 @@ import (
 //	GET /who        who answers whom, as JSON; see who.go
 //	GET /healthz    200, or 500 after /break
 //	GET /readyz     200 after --ready-after, unless /unready was called
+//	GET /cluster    what the cluster's API answers to this pod; see cluster.go
 //	GET /env        the environment
 //	GET /ip         the caller's address
 //	GET /headers    what the caller sent, with what proxies on the way added
@@ -94,6 +95,7 @@ type app struct {
 func newApp(readyAfter time.Duration) http.Handler {
 	a := &app{ready: time.Now().Add(readyAfter)}
 	mux := http.NewServeMux()
+	mux.HandleFunc("GET /cluster", askCluster())
 	mux.HandleFunc("GET /{$}", a.hello)
 	mux.HandleFunc("GET /who", who)
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { check(w, !a.broken.Load()) })

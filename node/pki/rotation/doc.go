@@ -12,6 +12,13 @@
 // up at its stage, not the cluster; it goes on when the member is back or was
 // removed.
 //
+// # Full rotations
+//
+// [Runner.StartFull] also replaces the Kubernetes authorities and the service account key.
+// The stages are the same, but a member takes each by a restart, one member at a time; see
+// docs/adr/0009-full-rotation-restarts.md. Before the last stage the leader waits for clients
+// to read their new tokens.
+//
 // # Machines that join meanwhile
 //
 // A machine gets the keys that the member has which lets it in, and that member

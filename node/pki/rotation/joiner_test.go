@@ -49,7 +49,7 @@ func TestJoinerIsAheadOfItsReplica(t *testing.T) {
 			c := newReplicas(t, "n1", "n2", "n3")
 			c.rotate("n1")
 			c.reach(at)
-			c.step("n1") // on to the next
+			c.step("n1", "n1") // on to the next, which it takes first
 			c.pull("n2", "n1")
 			c.step("n1", "n2")
 			c.pull("n1", "n2") // n2's word, and not that of n4, which comes now

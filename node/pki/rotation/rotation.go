@@ -27,7 +27,18 @@ type Status struct {
 	Started time.Time `json:"started,omitzero"`
 	By      string    `json:"by,omitempty"`
 	Waiting []string  `json:"waiting,omitempty"` // members that have not taken the stage
+
+	// The rest is for full rotations.
+
+	All          bool     `json:"all,omitempty"`
+	GraceSeconds float64  `json:"graceSeconds,omitempty"`
+	Affected     []string `json:"affected,omitempty"` // credentials that their users have to fetch again
 }
+
+// InTurn reports whether members take the stage one after the other, in the order of Waiting.
+// A full rotation restarts them, and two nodes that change their WireGuard keys in the same
+// moment hold up each other's packets for seconds.
+func (s Status) InTurn() bool { return s.All || s.Stage == StageIssue }
 
 // ErrUnderWay: a rotation has not ended yet.
 var ErrUnderWay = errors.New("a rotation is under way")
@@ -38,7 +49,7 @@ type Store interface {
 	Txn(ctx context.Context, t store.Txn) (store.TxnResult, error)
 }
 
-// Config is what a [Runner] needs to know. All fields are required.
+// Config is what a [Runner] needs to know. All fields but Kubernetes are required.
 type Config struct {
 	Name    string // this member's
 	Machine string // this member's, as the register knows it
@@ -51,7 +62,9 @@ type Config struct {
 	Leads func() bool
 	// Taken is called after other keys were written to Dir, to put them to use.
 	Taken func(context.Context, Stage) error
-	Now   func() time.Time
-	Log   *slog.Logger
-	Every time.Duration // between looks at the record, 2 s for instance
+	// Kubernetes is needed for full rotations.
+	Kubernetes Kubernetes
+	Now        func() time.Time
+	Log        *slog.Logger
+	Every      time.Duration // between looks at the record, 2 s for instance
 }

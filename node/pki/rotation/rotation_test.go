@@ -31,6 +31,13 @@ type cluster struct {
 
 func testTime() time.Time { return time.Date(2026, 11, 24, 12, 0, 0, 0, time.UTC) }
 
+func testParams(name string) pki.Params {
+	return pki.Params{
+		NodeName: name, NodeIPs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
+		ServiceIP: netip.MustParseAddr("10.43.0.1"), ClusterDomain: "cluster.local", APIPort: 6443,
+	}
+}
+
 func newCluster(t *testing.T, names ...string) *cluster {
 	t.Helper()
 	db, err := store.Open(store.DefaultConfig(filepath.Join(t.TempDir(), "store")))
@@ -55,10 +62,7 @@ func newCluster(t *testing.T, names ...string) *cluster {
 				t.Fatal(err)
 			}
 		}
-		b, err := pki.Ensure(dir, pki.Params{
-			NodeName: name, NodeIPs: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
-			ServiceIP: netip.MustParseAddr("10.43.0.1"), ClusterDomain: "cluster.local", APIPort: 6443,
-		}, testTime())
+		b, err := pki.Ensure(dir, testParams(name), testTime())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -276,7 +280,11 @@ func TestNotTaken(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if rec.Sealed, err = foreign.runners["x1"].seal(pki.Stages{}); err != nil {
+	keys, err := pki.Export(foreign.runners["x1"].cfg.Dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if rec.Sealed, err = seal(pki.Stages{}, keys); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.runners["n1"].write(t.Context(), *rec, mod); err != nil {
@@ -301,12 +309,12 @@ func TestTheRecordKeepsKeysSecret(t *testing.T) {
 	if bytes.Contains(rec.Sealed, []byte("PRIVATE")) || len(rec.Sealed) < 100 {
 		t.Errorf("%d bytes, readable", len(rec.Sealed))
 	}
-	stages, err := c.runners["n1"].unseal(rec.Sealed)
+	stages, err := c.runners["n1"].unseal(rec)
 	if err != nil || len(stages.Drop) == 0 {
 		t.Errorf("unseal: %v", err)
 	}
 	rec.Sealed[len(rec.Sealed)-1] ^= 1
-	if _, err := c.runners["n1"].unseal(rec.Sealed); err == nil {
+	if _, err := c.runners["n1"].unseal(rec); err == nil {
 		t.Error("a changed record is taken")
 	}
 	if _, err := json.Marshal(rec); err != nil {

@@ -28,6 +28,7 @@ type record struct {
 	Started time.Time `json:"started"`
 	By      string    `json:"by"`
 	Sealed  []byte    `json:"sealed,omitempty"` // pki.Stages, encrypted; gone once done
+	Full    *full     `json:"full,omitempty"`
 }
 
 // taken is a member's word that it works with the keys of a stage. It is the word
@@ -59,6 +60,8 @@ func (s Stage) next() Stage {
 type Runner struct {
 	cfg  Config
 	done taken // what this process has put to use
+
+	graceBegan time.Time // when this member, leading, saw that all use the new keys of a full rotation
 }
 
 // New returns a runner that starts nothing.
@@ -74,14 +77,18 @@ func New(cfg Config) (*Runner, error) {
 	return &Runner{cfg: cfg}, nil
 }
 
-// Run takes part in rotations until ctx ends. What fails is logged and tried
-// again.
+// Run takes part in rotations until ctx ends, or returns [ErrRestart]. What else fails
+// is logged and tried again.
 func (r *Runner) Run(ctx context.Context) error {
 	tick := time.NewTicker(r.cfg.Every)
 	defer tick.Stop()
 	var last string
 	for {
-		if err := r.step(ctx); err != nil && ctx.Err() == nil {
+		err := r.step(ctx)
+		if errors.Is(err, ErrRestart) {
+			return err
+		}
+		if err != nil && ctx.Err() == nil {
 			if text := err.Error(); text != last { // once, not every interval
 				r.cfg.Log.Warn("keys could not be rotated further, trying again", "err", err)
 				last = text
@@ -104,6 +111,9 @@ func (r *Runner) step(ctx context.Context) error {
 	if err != nil || rec == nil || rec.Stage == StageDone {
 		return err
 	}
+	if may, err := r.mayTake(ctx, rec); err != nil || !may {
+		return err
+	}
 	if err := r.take(ctx, rec); err != nil {
 		return err
 	}
@@ -114,9 +124,17 @@ func (r *Runner) step(ctx context.Context) error {
 	if err != nil || len(waiting) > 0 {
 		return err
 	}
+	if rec.Full != nil {
+		if finished, err := r.finishStage(ctx, rec); err != nil || !finished {
+			return err
+		}
+	}
 	next := *rec
 	if next.Stage = rec.Stage.next(); next.Stage == StageDone {
 		next.Sealed = nil
+		if next.Full != nil {
+			next.Full.Sealed = nil
+		}
 	}
 	moved, err := r.write(ctx, next, mod)
 	if err != nil || !moved {
@@ -126,11 +144,24 @@ func (r *Runner) step(ctx context.Context) error {
 	return nil
 }
 
+// mayTake reports whether it is this member's turn, or was.
+func (r *Runner) mayTake(ctx context.Context, rec *record) (bool, error) {
+	s := Status{Stage: rec.Stage, All: rec.Full != nil}
+	switch {
+	case !s.InTurn():
+		return true, nil
+	case s.All && !r.cfg.Kubernetes.Ready():
+		return false, nil
+	}
+	waiting, err := r.waiting(ctx, rec)
+	return slices.Index(waiting, r.cfg.Name) <= 0, err
+}
+
 // take puts the stage's keys to use here, once, and says so.
 func (r *Runner) take(ctx context.Context, rec *record) error {
 	mine := taken{ID: rec.ID, Stage: rec.Stage, Machine: r.cfg.Machine}
 	if r.done != mine {
-		stages, err := r.unseal(rec.Sealed)
+		stages, err := r.unseal(rec)
 		if err != nil {
 			return fmt.Errorf("take keys of stage %s: %w", rec.Stage, err)
 		}
@@ -140,7 +171,7 @@ func (r *Runner) take(ctx context.Context, rec *record) error {
 		if err := r.cfg.Taken(ctx, rec.Stage); err != nil {
 			return fmt.Errorf("use keys of stage %s: %w", rec.Stage, err)
 		}
-		r.done = mine
+		r.done, r.graceBegan = mine, time.Time{}
 	}
 	key := []byte(takenPrefix + r.cfg.Name)
 	value, err := json.Marshal(mine)
@@ -169,6 +200,15 @@ func (r *Runner) adopt(stages pki.Stages, stage Stage) error {
 	reached, err := stages.Reached(r.cfg.Dir)
 	if err != nil || reached > stage.order()+1 {
 		return err
+	}
+	if stages.Full != nil && reached <= stage.order() {
+		if err := pki.SetPending(r.cfg.Dir, stages.Full[stage.order()], r.cfg.Now()); err != nil {
+			return err
+		}
+		return ErrRestart
+	}
+	if stages.Full != nil {
+		return nil // this process started with them
 	}
 	data := map[Stage][]byte{StageTrust: stages.Trust, StageIssue: stages.Issue, StageDrop: stages.Drop}[stage]
 	return pki.AdoptPeers(r.cfg.Dir, data, r.cfg.Name, r.cfg.Now())
@@ -210,8 +250,24 @@ func (r *Runner) waiting(ctx context.Context, rec *record) ([]string, error) {
 	return waiting, nil
 }
 
-// Start begins a rotation. It returns [ErrUnderWay] when one has not ended.
+// Start begins a rotation of the members' keys. It returns [ErrUnderWay] when one has not ended.
 func (r *Runner) Start(ctx context.Context) (Status, error) {
+	return r.start(ctx, func(rec *record) error {
+		stages, err := pki.PlanRotation(r.cfg.Dir, r.cfg.Now())
+		if err != nil {
+			return err
+		}
+		keys, err := pki.Export(r.cfg.Dir)
+		if err != nil {
+			return err
+		}
+		rec.Sealed, err = seal(stages, keys)
+		return err
+	})
+}
+
+// start writes the record of a new rotation, which plan puts the keys into.
+func (r *Runner) start(ctx context.Context, plan func(*record) error) (Status, error) {
 	rec, mod, err := r.read(ctx)
 	if err != nil {
 		return Status{}, err
@@ -219,21 +275,16 @@ func (r *Runner) Start(ctx context.Context) (Status, error) {
 	if rec != nil && rec.Stage != StageDone {
 		return Status{}, fmt.Errorf("start rotation: %w, at stage %s since %s", ErrUnderWay, rec.Stage, rec.Started.Format(time.DateTime))
 	}
-	stages, err := pki.PlanRotation(r.cfg.Dir, r.cfg.Now())
-	if err != nil {
-		return Status{}, err
-	}
-	sealed, err := r.seal(stages)
-	if err != nil {
-		return Status{}, err
-	}
 	id := make([]byte, 8)
 	if _, err := rand.Read(id); err != nil {
 		return Status{}, fmt.Errorf("draw rotation id: %w", err)
 	}
 	began := record{
 		ID: hex.EncodeToString(id), Stage: StageTrust, Started: r.cfg.Now().UTC().Truncate(time.Second),
-		By: r.cfg.Name, Sealed: sealed,
+		By: r.cfg.Name,
+	}
+	if err := plan(&began); err != nil {
+		return Status{}, fmt.Errorf("start rotation: %w", err)
 	}
 	written, err := r.write(ctx, began, mod)
 	switch {
@@ -255,7 +306,11 @@ func (r *Runner) Status(ctx context.Context) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
-	return Status{ID: rec.ID, Stage: rec.Stage, Started: rec.Started, By: rec.By, Waiting: waiting}, nil
+	s := Status{ID: rec.ID, Stage: rec.Stage, Started: rec.Started, By: rec.By, Waiting: waiting}
+	if rec.Full != nil {
+		s.All, s.GraceSeconds, s.Affected = true, rec.Full.Grace.Seconds(), rec.Full.Affected
+	}
+	return s, nil
 }
 
 func (r *Runner) read(ctx context.Context) (*record, int64, error) {

@@ -3,7 +3,6 @@ package rotation
 import (
 	"crypto/aes"
 	"crypto/cipher"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -11,56 +10,58 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// seal encrypts the stages for those who hold the cluster's keys.
-func (r *Runner) seal(stages pki.Stages) ([]byte, error) {
+// seal encrypts the stages for those who hold the keys.
+func seal(stages pki.Stages, keys pki.Material) ([]byte, error) {
 	data, err := json.Marshal(stages)
 	if err != nil {
 		return nil, fmt.Errorf("encode stages: %w", err)
 	}
-	key, err := pki.SealingKey(r.cfg.Dir)
+	box, err := newBox(keys)
 	if err != nil {
 		return nil, err
 	}
-	box, err := newBox(key)
+	return box.Seal(nil, nil, data, []byte(recordKey)), nil
+}
+
+// unseal decrypts the record's stages with this member's keys.
+func (r *Runner) unseal(rec *record) (pki.Stages, error) {
+	keys, err := pki.Export(r.cfg.Dir)
+	if err != nil {
+		return pki.Stages{}, err
+	}
+	box, err := newBox(keys)
+	if err != nil {
+		return pki.Stages{}, err
+	}
+	copies := [][]byte{rec.Sealed}
+	if rec.Full != nil {
+		copies = rec.Full.Sealed
+	}
+	for _, sealed := range copies {
+		data, err := box.Open(nil, nil, sealed, []byte(recordKey))
+		if err != nil {
+			continue
+		}
+		var stages pki.Stages
+		if err := json.Unmarshal(data, &stages); err != nil {
+			return pki.Stages{}, fmt.Errorf("decode stages: %w", err)
+		}
+		return stages, nil
+	}
+	return pki.Stages{}, errors.New("the record holds no keys, or was encrypted with other keys than this member's")
+}
+
+// newBox is AES-GCM with a random nonce in front of each message.
+func newBox(keys pki.Material) (cipher.AEAD, error) {
+	key, err := keys.SealingKey()
 	if err != nil {
 		return nil, err
 	}
-	nonce := make([]byte, box.NonceSize())
-	if _, err := rand.Read(nonce); err != nil {
-		return nil, fmt.Errorf("draw nonce: %w", err)
-	}
-	return box.Seal(nonce, nonce, data, []byte(recordKey)), nil
-}
-
-func (r *Runner) unseal(sealed []byte) (pki.Stages, error) {
-	key, err := pki.SealingKey(r.cfg.Dir)
-	if err != nil {
-		return pki.Stages{}, err
-	}
-	box, err := newBox(key)
-	if err != nil {
-		return pki.Stages{}, err
-	}
-	if len(sealed) < box.NonceSize() {
-		return pki.Stages{}, errors.New("the record holds no keys")
-	}
-	data, err := box.Open(nil, sealed[:box.NonceSize()], sealed[box.NonceSize():], []byte(recordKey))
-	if err != nil {
-		return pki.Stages{}, errors.New("the record was encrypted with other keys than this member's")
-	}
-	var stages pki.Stages
-	if err := json.Unmarshal(data, &stages); err != nil {
-		return pki.Stages{}, fmt.Errorf("decode stages: %w", err)
-	}
-	return stages, nil
-}
-
-func newBox(key []byte) (cipher.AEAD, error) {
 	block, err := aes.NewCipher(key)
 	if err != nil {
 		return nil, fmt.Errorf("make cipher: %w", err)
 	}
-	box, err := cipher.NewGCM(block)
+	box, err := cipher.NewGCMWithRandomNonce(block)
 	if err != nil {
 		return nil, fmt.Errorf("make cipher: %w", err)
 	}

@@ -1,0 +1,241 @@
+package scenario
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+// RotateAll replaces every key. Pods keep reaching each other and the API, and afterwards nothing
+// that a member's disk held is accepted. With faults, nodes are killed and cut off meanwhile, and
+// requests may fail until the rotation has ended.
+func (b *Bed) RotateAll(ctx context.Context, faults bool) error {
+	via := b.Nodes[0]
+	s, err := b.space(ctx, "rotate-all", via)
+	if err != nil {
+		return err
+	}
+	pods, err := s.prepareRotation(ctx, via)
+	if err != nil {
+		return err
+	}
+	old, err := s.copyKeys(ctx, via)
+	if err != nil {
+		return err
+	}
+	if err := b.tryKeys(ctx, old, b.Nodes, true); err != nil {
+		return fmt.Errorf("before the rotation: %w", err)
+	}
+	began := time.Now()
+	if faults {
+		err = b.rotateUnderFaults(ctx)
+	} else {
+		err = b.rotateUnderLoad(ctx, pods)
+	}
+	b.mu.Lock()
+	clear(b.clients) // they have the old kubeconfigs
+	b.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	b.Printf("all keys of %d members replaced in %s", len(b.Nodes), seconds(time.Since(began)))
+	if err := b.wholeAgain(ctx); err != nil {
+		return err
+	}
+	if err := s.checkReplaced(ctx, via, old); err != nil {
+		return err
+	}
+	b.Printf("old certificates and tokens are refused at the API, the kubelet and the members' port of all nodes; new ones work")
+	if err := s.checkPodsWork(ctx, via); err != nil {
+		return err
+	}
+	return s.end(ctx, via)
+}
+
+// prepareRotation starts pods, and makes a Secret with a token.
+func (s *space) prepareRotation(ctx context.Context, via string) ([]corev1.Pod, error) {
+	if err := s.deploy(ctx, via, "web", int32(len(s.Nodes))); err != nil { //nolint:gosec // a few
+		return nil, err
+	}
+	if err := s.settle(ctx, via, "web", s.Nodes); err != nil {
+		return nil, err
+	}
+	c, err := s.Client(via)
+	if err != nil {
+		return nil, err
+	}
+	_, err = c.CoreV1().Secrets(s.name).Create(ctx, &corev1.Secret{
+		ObjectMeta: metav1.ObjectMeta{Name: "stored", Annotations: map[string]string{corev1.ServiceAccountNameKey: "default"}},
+		Type:       corev1.SecretTypeServiceAccountToken,
+	}, metav1.CreateOptions{})
+	if err != nil {
+		return nil, err
+	}
+	return s.pods(ctx, via, "web")
+}
+
+// copyKeys is what a node's disk holds, with tokens of both kinds.
+func (s *space) copyKeys(ctx context.Context, node string) (nodeKeys, error) {
+	keys, err := s.keysOf(node)
+	if err != nil {
+		return keys, err
+	}
+	err = s.eventually(ctx, "the Secret has a token", func(ctx context.Context) (err error) {
+		keys.tokens["a stored token"], err = s.Kubectl(ctx, node, "-n", s.name, "get", "secret/stored", "-o=go-template={{base64decode .data.token}}")
+		return err
+	})
+	if err != nil {
+		return keys, err
+	}
+	keys.tokens["a requested token"], err = s.Kubectl(ctx, node, "-n", s.name, "create", "token", "default")
+	return keys, err
+}
+
+func (b *Bed) rotateUnderLoad(ctx context.Context, pods []corev1.Pod) error {
+	if err := b.askThroughPods(ctx, pods); err != nil { // they read the authority now
+		return err
+	}
+	var load sync.WaitGroup
+	var failed []error
+	var took []time.Duration
+	rotating, done := context.WithCancel(ctx)
+	load.Go(func() {
+		tick := time.NewTicker(200 * time.Millisecond)
+		defer tick.Stop()
+		for ; rotating.Err() == nil; <-tick.C {
+			began := time.Now()
+			if err := b.askThroughPods(ctx, pods); err != nil {
+				failed = append(failed, fmt.Errorf("%s: %w", began.Format(time.TimeOnly), err))
+			}
+			took = append(took, time.Since(began))
+		}
+	})
+	out, err := b.on(ctx, b.Nodes[0], nil, "moot", "keys", "rotate", "--all", "--grace=10s")
+	done()
+	load.Wait()
+	if err != nil {
+		return err
+	}
+	if !strings.Contains(out, "/stored gets a new token") {
+		return fmt.Errorf("the Secret with a token is not listed:\n%s", out)
+	}
+	b.Printf("%d pods were asked from another node and asked the API, %d times each: %d rounds failed, the slowest took %s",
+		len(pods), len(took), len(failed), millis(quantile(took, 1)))
+	return errors.Join(append(failed[:min(len(failed), 10)], b.askThroughPods(ctx, pods))...)
+}
+
+// rotateUnderFaults has a fault in each stage.
+func (b *Bed) rotateUnderFaults(ctx context.Context) error {
+	first, last := b.Nodes[0], b.Nodes[len(b.Nodes)-1]
+	await := func(text string) error {
+		return b.eventually(ctx, text, func(ctx context.Context) error {
+			out, err := b.on(ctx, first, nil, "moot", "keys", "status")
+			if err == nil && !strings.Contains(out, text) {
+				err = errors.New(out)
+			}
+			return err
+		})
+	}
+	for _, step := range []func() error{
+		func() error {
+			_, err := b.on(ctx, first, nil, "moot", "keys", "rotate", "--all", "--grace=10s", "--wait=false")
+			return err
+		},
+		func() error { return b.Cut(ctx, b.Others(last), []string{last}) },
+		func() error { return await("accept the new keys, waiting for " + last) },
+		func() error { return b.Heal(ctx) },
+		func() error { return await("stage 2 of 3") },
+		func() error { return b.Crash(ctx, last) },
+		func() error { return await("change to the new keys, waiting for " + last) },
+		func() error { return b.Start(ctx, last) },
+		func() error { return await("stage 3 of 3") },
+		func() error { return b.Kill(ctx, first) },
+		func() error { return b.Start(ctx, first) },
+		func() error { return await("all members use the new keys alone") },
+	} {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// askThroughPods has each pod ask the API, by a request from another node.
+func (b *Bed) askThroughPods(ctx context.Context, pods []corev1.Pod) error {
+	for _, p := range pods {
+		from := append(b.Others(p.Spec.NodeName), p.Spec.NodeName)[0]
+		client := http.Client{Timeout: time.Minute, Transport: &http.Transport{
+			DisableKeepAlives: true,
+			DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
+				return b.Dial(ctx, from, network, addr)
+			},
+		}}
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+at(p.Status.PodIP, 8080)+"/cluster", nil)
+		if err != nil {
+			return err
+		}
+		resp, err := client.Do(req)
+		if err != nil {
+			return err
+		}
+		body, err := io.ReadAll(resp.Body)
+		if err = errors.Join(err, resp.Body.Close()); err != nil {
+			return err
+		}
+		if resp.StatusCode != http.StatusOK {
+			return fmt.Errorf("pod on %s: %s: %s", p.Spec.NodeName, resp.Status, body)
+		}
+	}
+	return nil
+}
+
+func (s *space) checkReplaced(ctx context.Context, via string, old nodeKeys) error {
+	current, err := s.copyKeys(ctx, via)
+	if err != nil {
+		return err
+	}
+	errs := []error{s.tryKeys(ctx, old, s.Nodes, false), s.tryKeys(ctx, current, s.Nodes, true)}
+	for name, content := range old.files {
+		if strings.HasSuffix(name, ".key") && strings.Contains(current.files[name], content) {
+			errs = append(errs, fmt.Errorf("%s was not replaced", name))
+		}
+	}
+	return errors.Join(append(errs, s.eventually(ctx, "no ConfigMap has an old authority", func(ctx context.Context) error {
+		all, err := s.Kubectl(ctx, via, "get", "configmaps", "-A", "-o=go-template={{range .items}}{{range .data}}{{.}}{{end}}{{end}}.")
+		for _, name := range []string{"ca.crt", "front-proxy-ca.crt"} {
+			if err == nil && (strings.Contains(all, old.files[name]) || !strings.Contains(all, current.files[name])) {
+				err = fmt.Errorf("the old %s is published, or the new one is not", name)
+			}
+		}
+		return err
+	}))...)
+}
+
+// checkPodsWork needs the controllers, and the ways from the API to the kubelets and back.
+func (s *space) checkPodsWork(ctx context.Context, via string) error {
+	if err := s.scale(ctx, via, "web", len(s.Nodes)+1); err != nil {
+		return err
+	}
+	if err := s.settle(ctx, via, "web", s.Nodes); err != nil {
+		return err
+	}
+	pods, err := s.pods(ctx, via, "web")
+	if err != nil {
+		return err
+	}
+	for _, p := range pods {
+		if _, err := s.Kubectl(ctx, via, "-n", s.name, "logs", p.Name); err != nil {
+			return err
+		}
+	}
+	return s.askThroughPods(ctx, pods)
+}
