@@ -8,6 +8,7 @@
 
 #define CONN_TCP (86400 * SECOND)
 #define CONN_OTHER (120 * SECOND) /* as the kernel's own tracking has it */
+#define BY_NODE 2 /* in conn_key.by_pod: the node itself began it */
 
 /* Messages that a network cannot do without: errors, and finding one's neighbours. */
 static __always_inline int is_needed(struct __sk_buff *skb, const struct packet *p)
@@ -60,7 +61,7 @@ static __always_inline int judge(struct __sk_buff *skb, int to_pod)
 	struct conn_key conn = {};
 	struct pod_rules *pod;
 	__u64 now;
-	int frag;
+	int frag, node;
 
 	if (!current)
 		return NEXT;
@@ -80,7 +81,8 @@ static __always_inline int judge(struct __sk_buff *skb, int to_pod)
 	conn.pod = to_pod ? p.key.dst : p.key.src;
 	conn.peer = to_pod ? p.key.src : p.key.dst;
 	/* The node itself, such as the kubelet with its probes. */
-	if (bpf_map_lookup_elem(&moot_addresses, &conn.peer))
+	node = bpf_map_lookup_elem(&moot_addresses, &conn.peer) != 0;
+	if (node && p.key.proto != IPPROTO_SCTP)
 		return NEXT;
 	if (p.key.proto == (p.ipv6 ? IPPROTO_ICMPV6 : IPPROTO_ICMP)) {
 		if (!frag && is_needed(skb, &p))
@@ -93,6 +95,15 @@ static __always_inline int judge(struct __sk_buff *skb, int to_pod)
 	conn.pod_port = to_pod ? p.key.dport : p.key.sport;
 	conn.peer_port = to_pod ? p.key.sport : p.key.dport;
 	now = bpf_ktime_get_ns();
+	/* kube-proxy balances SCTP, and the node's address may stand for the client of a NodePort
+	 * or for its backend. Only what the node itself opens passes without rules. */
+	if (node) {
+		conn.by_pod = BY_NODE;
+		if (to_pod && !skb->ingress_ifindex)
+			bpf_map_update_elem(&moot_conns, &conn, &now, BPF_ANY);
+		if (to_pod ? !skb->ingress_ifindex : is_open(&conn, now))
+			return NEXT;
+	}
 	/* An answer passes as long as what it answers may. */
 	conn.by_pod = to_pod;
 	if (!p.syn && is_open(&conn, now) &&
