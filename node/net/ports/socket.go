@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 
 	"golang.org/x/sys/unix"
 	corev1 "k8s.io/api/core/v1"
@@ -28,6 +29,11 @@ func probe(addrs []netip.Addr, p loadbalancer.Port) error {
 }
 
 func bindAll(addrs []netip.Addr, p loadbalancer.Port, shared bool) (reservation, error) {
+	if p.Protocol == corev1.ProtocolSCTP {
+		if _, err := os.Stat("/proc/net/sctp"); err != nil {
+			return reservation{}, nil // nothing can listen, and a socket would load the kernel's module
+		}
+	}
 	var r reservation
 	for _, addr := range addrs {
 		fd, err := bind(netip.AddrPortFrom(addr, uint16(p.Number)), p.Protocol, shared) //nolint:gosec // the API bounds ports
@@ -57,11 +63,14 @@ func bind(at netip.AddrPort, protocol corev1.Protocol, shared bool) (fd int, err
 		family, level, freebind = unix.AF_INET, unix.IPPROTO_IP, unix.IP_FREEBIND
 		sockaddr = &unix.SockaddrInet4{Port: int(at.Port()), Addr: at.Addr().As4()}
 	}
-	kind := unix.SOCK_STREAM
-	if protocol == corev1.ProtocolUDP {
+	kind, number := unix.SOCK_STREAM, 0
+	switch protocol {
+	case corev1.ProtocolUDP:
 		kind = unix.SOCK_DGRAM
+	case corev1.ProtocolSCTP:
+		number = unix.IPPROTO_SCTP
 	}
-	if fd, err = unix.Socket(family, kind|unix.SOCK_CLOEXEC, 0); err != nil {
+	if fd, err = unix.Socket(family, kind|unix.SOCK_CLOEXEC, number); err != nil {
 		return 0, fmt.Errorf("make socket: %w", err)
 	}
 	err = unix.SetsockoptInt(fd, level, freebind, 1)

@@ -27,14 +27,15 @@ type plane struct {
 	close func()
 }
 
-// kubePlane serves by a provider of upstream, whose loop cannot be stopped.
-func kubePlane(provider proxy.Provider) *plane {
+// kubePlane serves by a provider of upstream, whose loop cannot be stopped. watch runs beside it
+// until its context ends.
+func kubePlane(provider proxy.Provider, watch func(context.Context)) *plane {
 	ready := make(chan struct{})
 	close(ready) // it writes its rules before it returns from being told that it was told all
 	p := &plane{Provider: complete{provider}, ready: ready, close: func() {}}
 	p.run = func(ctx context.Context) error {
 		go provider.SyncLoop()
-		<-ctx.Done()
+		watch(ctx)
 		return nil
 	}
 	return p
@@ -86,7 +87,7 @@ func (p *Proxy) addSCTP(ctx context.Context, to proxy.Provider, recorder events.
 			if err != nil {
 				return nil, err
 			}
-			go kube.SyncLoop() // it cannot be stopped
+			go func() { _ = kube.run(ctx) }() // it does not fail
 			return kube, nil
 		},
 		unused: func() { nftables.CleanupLeftovers(ctx) },

@@ -95,7 +95,14 @@ func (p *Proxy) kubeProxy(ctx context.Context, mode Mode, recorder events.EventR
 		}
 		provider = metaproxier.NewMetaProxier(first, second)
 	}
-	return kubePlane(provider), nil
+	if mode != NFTables {
+		return kubePlane(provider, func(ctx context.Context) { <-ctx.Done() }), nil
+	}
+	restored := &restoring{Provider: provider, family: netnft.TableFamilyIPv4}
+	if p.cfg.ClusterCIDRs[0].Addr().Is6() {
+		restored.family = netnft.TableFamilyIPv6
+	}
+	return kubePlane(restored, restored.watch), nil
 }
 
 func (p *Proxy) newProxierOf(ctx context.Context, mode Mode, cidr netip.Prefix, recorder events.EventRecorder) (proxy.Provider, error) {
@@ -172,7 +179,8 @@ func removeOther(ctx context.Context, cfg Config, mode Mode) {
 	if mode == None {
 		return // what is there may be a kube-proxy that somebody else runs
 	}
-	if mode == IPTables { // with eBPF the table may serve SCTP, see [withSCTP]
+	// The other modes use the nftables table: eBPF for SCTP, see [withSCTP].
+	if mode == IPTables {
 		nftables.CleanupLeftovers(ctx)
 		return
 	}

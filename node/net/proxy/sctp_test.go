@@ -72,6 +72,10 @@ func TestKubeProxyServesSCTPAlone(t *testing.T) {
 	})
 	awaitRules(t, "10.42.0.9", true)
 	awaitRules(t, "tcp . 80", false)
+	if err := exec.CommandContext(t.Context(), "nft", "flush", "ruleset").Run(); err != nil {
+		t.Fatal(err)
+	}
+	awaitRules(t, "10.42.0.9", true)
 
 	provider.OnServiceUpdate(mixedService(corev1.ProtocolSCTP), mixedService(corev1.ProtocolUDP))
 	awaitRules(t, serviceAddr, false)

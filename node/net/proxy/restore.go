@@ -1,0 +1,49 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"syscall"
+	"time"
+
+	netnft "github.com/google/nftables"
+	"k8s.io/kubernetes/pkg/proxy"
+)
+
+const tableLook = 2 * time.Second
+
+// restoring has kube-proxy write its nftables table again after a reload of the host's firewall
+// took it away. By itself it notices that only when a Service changes, or after an hour.
+type restoring struct {
+	proxy.Provider
+	family netnft.TableFamily // of one of its tables
+
+	mu       sync.Mutex
+	topology map[string]string
+}
+
+func (r *restoring) OnTopologyChange(labels map[string]string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.topology = labels
+	r.Provider.OnTopologyChange(labels)
+}
+
+// watch runs until ctx ends.
+func (r *restoring) watch(ctx context.Context) {
+	tick := time.NewTicker(tableLook)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if _, err := new(netnft.Conn).ListTableOfFamily(kubeProxyTable, r.family); errors.Is(err, syscall.ENOENT) {
+			r.mu.Lock()
+			r.Provider.OnTopologyChange(r.topology) // the one call that forces a full sync
+			r.mu.Unlock()
+		}
+	}
+}
