@@ -24,7 +24,7 @@ func (c *Config) encrypts() bool {
 }
 
 // publicKey is what the other members encrypt to this one with, nil if it cannot decrypt.
-func (c *Config) publicKey() (*join.Encryption, error) {
+func (c *Config) publicKey(m *membership) (*join.Encryption, error) {
 	if !c.encrypts() || !wireguard.Supported() {
 		return nil, nil
 	}
@@ -32,7 +32,7 @@ func (c *Config) publicKey() (*join.Encryption, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &join.Encryption{Key: key.PublicKey().String(), Port: c.EncryptionPort, NodeTraffic: true}, nil
+	return &join.Encryption{Key: key.PublicKey().String(), Port: c.EncryptionPort, NodeTraffic: m.NodeTraffic || c.Encryption != mootnet.EncryptAuto}, nil
 }
 
 // encrypt has the pod network encrypt to the members that are on the register.
@@ -65,7 +65,7 @@ func (n *Node) encrypt(cfg *mootnet.Config, r *replica) {
 // renewEncryption gives this node another key. Packets wait for the moment that the others
 // take to learn it.
 func (n *Node) renewEncryption(ctx context.Context, r *replica, m *membership) error {
-	if before, err := n.cfg.publicKey(); err != nil || before == nil {
+	if before, err := n.cfg.publicKey(m); err != nil || before == nil {
 		return err
 	}
 	if err := n.newKey(); err != nil {

@@ -81,7 +81,7 @@ func (c *Config) newMembership(number crdt.NodeNumber) *membership {
 	return &membership{
 		Name: c.NodeName, Number: number,
 		ClusterCIDR: c.ClusterCIDR, ServiceCIDR: c.ServiceCIDR, ClusterDomain: c.ClusterDomain,
-		Kubernetes: api.Minor(),
+		Kubernetes: api.Minor(), NodeTraffic: true,
 	}
 }
 

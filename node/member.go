@@ -32,6 +32,10 @@ type membership struct {
 	// Kubernetes is the minor version that the next start serves: one that all members have.
 	Kubernetes int `json:"kubernetes,omitempty"`
 
+	// NodeTraffic says that connections to the nodes' own addresses are encrypted by default. Nodes
+	// that older versions set up lack it: their firewalls may let these in by one device only.
+	NodeTraffic bool `json:"nodeTraffic,omitempty"`
+
 	// Complete says that the replica once held all that the cluster holds:
 	// before that nothing may be served from it.
 	Complete bool `json:"complete"`

@@ -27,7 +27,7 @@ func (n *Node) register(ctx context.Context, r *replica, m *membership) error {
 	if err != nil {
 		return err
 	}
-	encryption, err := n.cfg.publicKey()
+	encryption, err := n.cfg.publicKey(m)
 	if err != nil {
 		return err
 	}

@@ -249,7 +249,7 @@ func RestoreBackup(ctx context.Context, cfg Config, path string, newKeys bool, s
 	settings := summary.Header.Settings
 	if err := cfg.saveMembership(&membership{
 		Name: cfg.NodeName, Number: firstNumber, ClusterCIDR: settings.ClusterCIDR, ServiceCIDR: settings.ServiceCIDR,
-		ClusterDomain: settings.ClusterDomain, Kubernetes: api.Minor(), Complete: true,
+		ClusterDomain: settings.ClusterDomain, Kubernetes: api.Minor(), Complete: true, NodeTraffic: true,
 	}); err != nil {
 		return Restored{}, err
 	}

@@ -44,7 +44,7 @@ func (o *options) addFlags(flags *pflag.FlagSet) {
 	flags.Var(&o.LoadBalancerPool, "load-balancer-pool", "free addresses of this node's network that LoadBalancer Services get in place of nodes' own, such as 192.0.2.50-192.0.2.60 or 192.0.2.48/28; the same on all nodes of that network")
 	flags.Var(&o.CloudProvider, "cloud-provider", "who gives this node its provider ID, zone and addresses: none (the node itself) or external (a cloud controller manager that you install; a new node takes no pods before that has completed it)")
 	flags.Var(&o.Network, "network", "how pods of different nodes reach each other: auto (routes on one link, else VXLAN), vxlan, or none (install a CNI plugin yourself)")
-	flags.Var(&o.Encryption, "encryption", "what is encrypted between nodes that both can: auto, the traffic of pods; all, also that of the hosts and of hostNetwork pods; none")
+	flags.Var(&o.Encryption, "encryption", "what is encrypted between nodes that both can: pods, all traffic of pods; all, also that of the hosts and of hostNetwork pods; auto, as pods, but on upgraded nodes not to nodes' own addresses; none")
 	flags.IntVar(&o.EncryptionPort, "encryption-port", o.EncryptionPort, "UDP port of this node for encrypted packets")
 	flags.IntVar(&o.OverlayPort, "overlay-port", o.OverlayPort, "UDP port of the VXLAN overlay, the same on all nodes")
 	flags.StringVar(&o.ClusterDomain, "cluster-domain", o.ClusterDomain, "DNS domain of the cluster")

@@ -85,6 +85,9 @@ func printStatus(s node.Status) {
 			by = "WireGuard in a process"
 		}
 		fmt.Printf("pods     packets to those on %s are encrypted, by %s\n", strings.Join(e.Nodes, ", "), by)
+		if len(e.PlainHosts) > 0 {
+			fmt.Printf("         connections of pods to other nodes' own addresses are not: set \"encryption: pods\" on %s, after an upgrade if needed\n", strings.Join(e.PlainHosts, ", "))
+		}
 	}
 	for _, p := range s.Parts {
 		fmt.Printf("part     %-22s ready after %.2fs\n", p.Name, p.Seconds)

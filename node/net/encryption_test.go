@@ -57,7 +57,7 @@ func (s *segments) members(context.Context) ([]Member, error) {
 		if err != nil {
 			return nil, err
 		}
-		m := Member{Name: p.name, Machine: a.cfg.KeyDir, Endpoint: netip.AddrPortFrom(p.addrs[0], DefaultEncryptionPort), Alive: true, NodeTraffic: true}
+		m := Member{Name: p.name, Machine: a.cfg.KeyDir, Endpoint: netip.AddrPortFrom(p.addrs[0], DefaultEncryptionPort), Alive: true, NodeTraffic: p.name != s.upgraded}
 		if a.cfg.encrypts() {
 			m.Key = key.PublicKey().String()
 		}

@@ -86,7 +86,7 @@ func (e *encryptor) sync(ctx context.Context, nodes []peer) ([]connection, error
 	if e.unsaved {
 		err = errors.Join(err, e.save())
 	}
-	e.report.Store(reportOf(by, all))
+	e.report.Store(reportOf(by, members, all))
 	return all, err
 }
 
@@ -270,8 +270,13 @@ func (l connection) trouble() string {
 	return ""
 }
 
-func reportOf(by string, all []connection) *Encrypted {
+func reportOf(by string, members []Member, all []connection) *Encrypted {
 	out := &Encrypted{By: by, Nodes: []string{}, Plain: map[string]string{}}
+	for _, m := range members {
+		if m.Key != "" && !m.NodeTraffic {
+			out.PlainHosts = append(out.PlainHosts, m.Name)
+		}
+	}
 	for _, l := range all {
 		switch l.protection {
 		case encrypted:

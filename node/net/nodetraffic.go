@@ -31,14 +31,25 @@ func (a *Agent) encryptNodeTraffic(ctx context.Context, own []netip.Prefix, node
 			return fmt.Errorf("list members: %w", err)
 		}
 	}
+	routed, err := ourRoutes(nodeTable, nil)
+	if err != nil {
+		return err
+	}
+	takesPart := slices.ContainsFunc(members, func(m Member) bool { return m.Name == a.cfg.NodeName && m.NodeTraffic })
 	// Members must reach each other without the device, to learn each other's keys.
 	except := []int{a.cfg.APIPort, a.cfg.OverlayPort, firewall.KubeletPort}
 	var addrs []netip.Addr
 	for _, m := range members {
 		except = append(except, int(m.Port.Port()))
 		i := slices.IndexFunc(nodes, func(p peer) bool { return p.name == m.Name })
-		if i >= 0 && m.NodeTraffic && protects[m.Name] == encrypted {
-			addrs = append(addrs, nodes[i].addrs...)
+		if i < 0 || !takesPart || !m.NodeTraffic {
+			continue
+		}
+		for _, addr := range nodes[i].addrs {
+			_, was := routed[netip.PrefixFrom(addr, addr.BitLen())]
+			if protects[m.Name] == encrypted || protects[m.Name] == undecided && was {
+				addrs = append(addrs, addr)
+			}
 		}
 	}
 	slices.Sort(except)
@@ -51,7 +62,7 @@ func (a *Agent) encryptNodeTraffic(ctx context.Context, own []netip.Prefix, node
 		}
 		errs = append(errs, t.Mark())
 	}
-	err := errors.Join(errs...)
+	err = errors.Join(errs...)
 	var warnings []string
 	if err != nil {
 		warnings = append(warnings, "connections to other nodes' own addresses are not encrypted: "+err.Error())

@@ -3,6 +3,7 @@ package net
 import (
 	"errors"
 	"fmt"
+	"io"
 	stdnet "net"
 	"net/netip"
 	"strings"
@@ -23,6 +24,8 @@ func newEncryptedHosts(t *testing.T, mode Encryption) *segments {
 		a.cfg.Encryption = mode
 		s.listen(p.name)
 		s.sh("ip netns exec %s%s sh -c 'echo 1 > /proc/sys/net/ipv4/conf/all/rp_filter'", s.id, p.name)
+		s.sh(`ip netns exec %s%s nft 'add table inet rp; add chain inet rp in { type filter hook prerouting priority raw; };
+			add rule inet rp in meta l4proto { tcp, udp } fib saddr . mark . iif oif missing drop'`, s.id, p.name)
 		if err := s.in(p.name, func() error { return host.Masquerade(p.podCIDRs, a.cfg.ClusterCIDRs) }); err != nil {
 			t.Fatal(err)
 		}
@@ -96,6 +99,15 @@ func TestPodsReachOtherNodesEncrypted(t *testing.T) {
 	s.connect()
 	s.wantNodeTraffic("p1", encrypted)
 
+	s.upgraded = "n1"
+	s.connect()
+	s.wantNodeTraffic("p1", plain)
+	if got := s.nodes["n2"].Encrypted().PlainHosts; len(got) != 1 || got[0] != "n1" {
+		t.Errorf("reported as encrypting only between pods: %v", got)
+	}
+	s.upgraded = ""
+	s.connect()
+
 	s.nodes["n1"].cfg.Encryption = EncryptNone
 	s.connect()
 	s.wantNodeTraffic("p1", plain)
@@ -138,6 +150,32 @@ func TestNodesReachEachOtherEncrypted(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.wantNodeTraffic("n1", plain)
+}
+
+// Such as an NFS mount from before the daemon started, when the kernel tracked no connections.
+func TestOpenConnectionsOfHostsGoOn(t *testing.T) {
+	s := newEncrypted(t)
+	s.listen("n2")
+	var conn stdnet.Conn
+	err := s.in("n1", func() (err error) {
+		conn, err = stdnet.Dial("tcp", "10.2.0.2:7")
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close() }()
+	for _, a := range s.nodes {
+		a.cfg.Encryption = EncryptAll
+	}
+	s.settle(encrypted)
+	data := make([]byte, 16<<10)
+	err = conn.SetDeadline(time.Now().Add(20 * time.Second))
+	_, writeErr := conn.Write(data)
+	_, readErr := io.ReadFull(conn, data)
+	if err := errors.Join(err, writeErr, readErr); err != nil {
+		t.Error(err)
+	}
 }
 
 // n2 is behind a router that lets in only answers, and changes ports as well as addresses.

@@ -31,7 +31,8 @@ type segments struct {
 	nodes map[string]*Agent
 	runs  map[string]string // directories that some have as /run
 
-	hampered bool // not all nodes can encrypt
+	hampered bool   // not all nodes can encrypt
+	upgraded string // a node that encrypts only between pods
 }
 
 func newSegments(t testing.TB, mode Mode) *segments {

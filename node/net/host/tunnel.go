@@ -40,13 +40,14 @@ func (t Tunnel) Mark() error {
 		return fmt.Errorf("open nftables: %w", err)
 	}
 	f := familyOf(t.Pods.Addr())
-	afterDNAT := nftables.ChainPriorityRef(*nftables.ChainPriorityNATDest + 1)
+	afterDNAT := new(*nftables.ChainPriorityNATDest + 1)
+	early := f.chain("tunnel_early", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, new(*nftables.ChainPriorityRaw-1))
 	arriving := f.chain("tunnel_arriving", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, afterDNAT)
 	local := f.chain("tunnel_local", nftables.ChainTypeRoute, nftables.ChainHookOutput, afterDNAT)
 	leaving := f.chain("tunnel_leaving", nftables.ChainTypeFilter, nftables.ChainHookPostrouting, nftables.ChainPriorityMangle)
-	source := f.chain("tunnel_source", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityRef(*nftables.ChainPriorityNATSource-1))
+	source := f.chain("tunnel_source", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, new(*nftables.ChainPriorityNATSource-1))
 	opening := &nftables.Chain{Name: "tunnel_opening", Table: f.table}
-	chains := []*nftables.Chain{arriving, local, leaving, source, opening}
+	chains := []*nftables.Chain{early, arriving, local, leaving, source, opening}
 
 	have, err := rulesOf(conn, arriving)
 	if err != nil {
@@ -79,6 +80,9 @@ func (t Tunnel) Mark() error {
 	open := []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: opening.Name}}
 	skip := []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}
 
+	// The kernel takes an open connection for new when it begins to track it, and the host's has
+	// segments that are too big for the device.
+	rule(opening, within(f.src, only(t.Own), expr.CmpOpEq), tcpFlags(flagSYN|flagACK, expr.CmpOpNeq, flagSYN), skip)
 	rule(opening, hasPort(unix.IPPROTO_UDP, sourcePort, t.Port), skip)
 	for _, number := range t.Except {
 		rule(opening, hasPort(unix.IPPROTO_TCP, destinationPort, number), skip)
@@ -86,6 +90,8 @@ func (t Tunnel) Mark() error {
 	}
 	rule(opening, markConnection())
 
+	// Firewalls that filter by the reverse path, as firewalld does, find it by the mark.
+	rule(early, byDevice(expr.MetaKeyIIFNAME, t.Device), fromNode, markPacket())
 	rule(arriving, isNew, byDevice(expr.MetaKeyIIFNAME, t.Device), fromNode, markConnection())
 	rule(arriving, isNew, fromPod, toNode, open)
 	rule(arriving, marked, toNode, markPacket())
@@ -166,13 +172,24 @@ func markPacket() []expr.Any {
 	}
 }
 
+const (
+	flagSYN = 0x02
+	flagACK = 0x10
+)
+
+func tcpFlags(mask byte, op expr.CmpOp, value byte) []expr.Any {
+	const offset = 13
+	return append(isProtocol(unix.IPPROTO_TCP),
+		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 1},
+		&expr.Bitwise{SourceRegister: registerA, DestRegister: registerA, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
+		&expr.Cmp{Op: op, Register: registerA, Data: []byte{value}},
+	)
+}
+
 // clampMSS is "tcp flags syn tcp option maxseg size set rt mtu".
 func clampMSS() []expr.Any {
-	const flagsOffset, syn, optionMSS = 13, 0x02, 2
-	return append(isProtocol(unix.IPPROTO_TCP),
-		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
-		&expr.Bitwise{SourceRegister: registerA, DestRegister: registerA, Len: 1, Mask: []byte{syn}, Xor: []byte{0}},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: registerA, Data: []byte{0}},
+	const optionMSS = 2
+	return append(tcpFlags(flagSYN, expr.CmpOpNeq, 0),
 		&expr.Rt{Register: registerA, Key: expr.RtTCPMSS},
 		&expr.Byteorder{SourceRegister: registerA, DestRegister: registerA, Op: expr.ByteorderHton, Len: 2, Size: 2},
 		&expr.Exthdr{SourceRegister: registerA, Op: expr.ExthdrOpTcpopt, Type: optionMSS, Offset: 2, Len: 2},
