@@ -173,6 +173,9 @@ func (o storedObject) remade(key string) bool {
 	case key == "/registry/services/endpoints/default/kubernetes", // where the API servers are
 		strings.HasPrefix(key, "/registry/endpointslices/default/") && labels["kubernetes.io/service-name"] == "kubernetes":
 		return true
+	case key == "/registry/configmaps/kube-system/extension-apiserver-authentication", // its authorities may have been replaced since
+		strings.HasPrefix(key, "/registry/configmaps/") && strings.HasSuffix(key, "/kube-root-ca.crt"):
+		return true
 	case strings.HasPrefix(key, "/registry/endpointslices/"):
 		by, _ := labels["endpointslice.kubernetes.io/managed-by"].(string)
 		return strings.HasSuffix(by, ".k8s.io")

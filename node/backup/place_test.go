@@ -138,3 +138,14 @@ func TestWithoutToken(t *testing.T) {
 		}
 	}
 }
+
+func TestAuthoritiesDoNotComeBack(t *testing.T) {
+	came := []byte(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{}}`)
+	for name, want := range map[string]Verdict{
+		"kube-system/extension-apiserver-authentication": Skip, "shop/kube-root-ca.crt": Skip, "shop/my-kube-root-ca.crt": Add,
+	} {
+		if _, got := Place("/registry/configmaps/"+name, came, nil, ""); got != want {
+			t.Errorf("%s: verdict %d, want %d", name, got, want)
+		}
+	}
+}
