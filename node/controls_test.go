@@ -14,7 +14,7 @@ func TestRotationKnowsThisMachine(t *testing.T) {
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
-	runner, err := a.rotation(a.replica, a.member)
+	runner, err := a.rotation(a.replica, a.member, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -91,7 +91,11 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	if err != nil {
 		return err
 	}
-	rotation, err := n.rotation(keys, r, m)
+	admin, err := adminClient(keys)
+	if err != nil {
+		return err
+	}
+	rotation, err := n.rotation(r, m, admin)
 	if err != nil {
 		return err
 	}

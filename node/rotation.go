@@ -25,12 +25,8 @@ const (
 )
 
 // rotation takes this node through rotations of the cluster's keys.
-func (n *Node) rotation(keys *pki.Bundle, r *replica, m *membership) (*rotation.Runner, error) {
+func (n *Node) rotation(r *replica, m *membership, client kubernetes.Interface) (*rotation.Runner, error) {
 	machine, err := join.Machine(n.cfg.DataDir)
-	if err != nil {
-		return nil, err
-	}
-	client, err := adminClient(keys)
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +126,7 @@ func checkAllCanRotate(registered []join.Registration, members []gossip.Member) 
 	var errs []error
 	for _, r := range registered {
 		switch {
-		case !slices.ContainsFunc(members, func(m gossip.Member) bool { return m.Name == r.Name && m.Live() }):
+		case !slices.ContainsFunc(members, func(m gossip.Member) bool { return m.Name == r.Name && m.State == gossip.StateAlive }):
 			errs = append(errs, fmt.Errorf("%s is down: start it, or run `moot remove %s` if it is lost", r.Name, r.Name))
 		case !r.FullRotation:
 			errs = append(errs, fmt.Errorf("%s runs an older version of moot: upgrade it first", r.Name))

@@ -87,14 +87,14 @@ func waitForRotation(ctx context.Context, client node.Client, began rotation.Sta
 	told, answered := time.Now(), time.Now()
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
-	for done := false; ; {
+	for latest := began; ; {
 		if line != last || time.Since(told) >= repeatProgress {
 			fmt.Fprintln(os.Stderr, printable(line))
 			last, told = line, time.Now()
 		}
-		if done {
+		if latest.ID != began.ID || latest.Stage == rotation.StageDone {
 			fmt.Println("rotated; join tokens made before are useless now")
-			printAffected(began)
+			printAffected(latest)
 			return nil
 		}
 		select {
@@ -111,7 +111,7 @@ func waitForRotation(ctx context.Context, client node.Client, began rotation.Sta
 		case began.All && s.ID != began.ID:
 			return errors.New("another rotation was started and took this one's place; see moot keys status")
 		default:
-			line, answered, done = rotationLine(s), time.Now(), s.ID != began.ID || s.Stage == rotation.StageDone
+			line, answered, latest = rotationLine(s), time.Now(), s
 		}
 	}
 }
@@ -121,7 +121,11 @@ func printAffected(s rotation.Status) {
 	if !s.All {
 		return
 	}
-	fmt.Println("Each node's kubeconfig and the tokens of pods are renewed automatically. To do once stage 2 is complete:")
+	when := ", once stage 2 is complete"
+	if !s.GraceEnds.IsZero() {
+		when = ""
+	}
+	fmt.Printf("Moot renews each node's kubeconfig and the tokens of pods. Left for you%s:\n", when)
 	for _, line := range append([]string{
 		"copy the kubeconfig again wherever a copy is used, such as ~/.kube/config",
 		"issue users' certificates and the tokens of `kubectl create token` again",
@@ -184,8 +188,10 @@ func rotationLine(s rotation.Status) string {
 		line += ", waiting for " + s.Waiting[0] + ", then " + strings.Join(s.Waiting[1:], ", ")
 	case len(s.Waiting) > 0:
 		line += ", waiting for " + strings.Join(s.Waiting, ", ")
-	case s.All && s.Stage == rotation.StageIssue:
-		line = fmt.Sprintf("stage 2 of 3 is complete: clients get %s to change to the new keys", time.Duration(s.GraceSeconds)*time.Second)
+	case s.Problem != "":
+		line += "; cannot go on, trying again: " + s.Problem
+	case s.Stage == rotation.StageIssue && !s.GraceEnds.IsZero():
+		line = "stage 2 of 3 is complete: clients have until " + s.GraceEnds.Local().Format(time.DateTime) + " to change to the new keys"
 	}
 	return line
 }

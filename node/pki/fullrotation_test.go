@@ -98,7 +98,9 @@ func TestFullRotations(t *testing.T) {
 		if got := current.accepts(old); got != "" {
 			t.Errorf("after rotation %d the old %s is accepted", round, got)
 		}
-		if got := first.accepts(current); (got == "server") != (round <= maxCrossSigned) {
+		serving := filepath.Join(dir, "apiserver.crt")
+		put(t, serving, blocks(must(os.ReadFile(serving)), certBlock)[0]) // as an older version issues it
+		if got := first.accepts(restart(t, dir)); (got == "server") != (round <= maxCrossSigned) {
 			t.Errorf("after rotation %d a program with the first authority accepts %q", round, got)
 		}
 	}

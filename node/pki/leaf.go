@@ -1,6 +1,7 @@
 package pki
 
 import (
+	"bytes"
 	"crypto"
 	"crypto/rand"
 	"crypto/x509"
@@ -100,6 +101,7 @@ const (
 	missing      = "missing"
 	namesChanged = "names or addresses changed"
 	noMachine    = "does not name the machine"
+	noChain      = "lacks the cross-signed authority"
 	notYetValid  = "not yet valid"
 	expired      = "expired"
 	expiresSoon  = "expires soon"
@@ -138,6 +140,8 @@ func (a *authority) fault(l leaf, certPEM, keyPEM []byte, now time.Time) string 
 		return noMachine
 	case !slices.Equal(cert.DNSNames, l.names) || !equalIPs(cert.IPAddresses, l.addresses):
 		return namesChanged
+	case l.server() && !bytes.HasSuffix(certPEM, slices.Concat(a.crossSigned...)): // an older version issued it
+		return noChain
 	}
 	return ""
 }
@@ -159,7 +163,7 @@ func (e *ensurer) ensurePair(base string, a *authority, l leaf) (Pair, error) {
 		return pair, nil
 	}
 	switch why {
-	case namesChanged, noMachine, notYetValid, expired, expiresSoon:
+	case namesChanged, noMachine, noChain, notYetValid, expired, expiresSoon:
 		// The key stays: who reads the files at any moment has a pair, also when
 		// the disk is full.
 		key, err := decodeKey(keyPEM)

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/mootkube/moot/node/pki"
@@ -40,6 +42,10 @@ type full struct {
 	Sealed   [][]byte      `json:"sealed,omitempty"`
 	Grace    time.Duration `json:"grace"`
 	Affected []string      `json:"affected,omitempty"`
+
+	Members   map[string]string `json:"members"` // machines that got the new keys at the start, by name
+	GraceEnds time.Time         `json:"graceEnds,omitzero"`
+	Problem   string            `json:"problem,omitempty"` // why the leader cannot finish the stage
 }
 
 // StartFull begins a rotation of all keys that members share. It returns [ErrUnderWay] when
@@ -58,6 +64,9 @@ func (r *Runner) StartFull(ctx context.Context, grace time.Duration) (Status, er
 			return err
 		}
 		rec.Full = &full{Grace: grace, Affected: affected}
+		if rec.Full.Members, err = r.cfg.Members(ctx); err != nil {
+			return err
+		}
 		for _, keys := range stages.Full[:2] {
 			sealed, err := seal(stages, keys)
 			if err != nil {
@@ -70,21 +79,46 @@ func (r *Runner) StartFull(ctx context.Context, grace time.Duration) (Status, er
 }
 
 // finishStage does the leader's work once all members have taken a stage of a full rotation,
-// and reports whether the next may begin.
-func (r *Runner) finishStage(ctx context.Context, rec *record) (bool, error) {
-	switch rec.Stage {
-	case StageIssue:
-		// Each leader counts on its own clock, so a change of leaders only makes it longer.
-		if r.graceBegan.IsZero() {
-			r.graceBegan = r.cfg.Now()
+// and reports whether the next may begin. mod is the revision of the record.
+func (r *Runner) finishStage(ctx context.Context, rec *record, mod int64) (bool, error) {
+	var err error
+	switch now := r.cfg.Now(); {
+	case rec.Stage == StageDrop:
+		if err = r.cfg.Kubernetes.DropAuthorities(ctx); err == nil {
+			err = r.noteDeparted(ctx, rec.Full)
 		}
-		if r.cfg.Now().Sub(r.graceBegan) < rec.Full.Grace {
-			return false, nil
-		}
-		return true, r.cfg.Kubernetes.RenewTokens(ctx)
-	case StageDrop:
-		return true, r.cfg.Kubernetes.DropAuthorities(ctx)
+	case rec.Stage != StageIssue:
+	case rec.Full.GraceEnds.IsZero(), rec.Full.GraceEnds.Sub(now) > rec.Full.Grace: // or the clock was set back
+		rec.Full.GraceEnds = now.Add(rec.Full.Grace).UTC()
+		_, err := r.write(ctx, *rec, mod)
+		return false, err
+	case now.Before(rec.Full.GraceEnds):
+		return false, nil
 	default:
+		err = r.cfg.Kubernetes.RenewTokens(ctx)
+	}
+	if err == nil {
+		rec.Full.Problem = ""
 		return true, nil
 	}
+	if rec.Full.Problem != err.Error() {
+		rec.Full.Problem = err.Error()
+		_, writeErr := r.write(ctx, *rec, mod)
+		err = errors.Join(err, writeErr)
+	}
+	return false, err
+}
+
+// noteDeparted warns of machines that were members when the rotation began, and are no more.
+func (r *Runner) noteDeparted(ctx context.Context, f *full) error {
+	members, err := r.cfg.Members(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range slices.Sorted(maps.Keys(f.Members)) {
+		if members[name] != f.Members[name] {
+			f.Affected = append(f.Affected, name+" was removed during the rotation and may have the new keys: rotate again if it is lost")
+		}
+	}
+	return nil
 }

@@ -37,7 +37,7 @@ func (c *fullCluster) Prepare(context.Context) ([]string, error) {
 
 func (c *fullCluster) RenewTokens(context.Context) error {
 	c.events = append(c.events, "tokens")
-	return nil
+	return c.refusal
 }
 
 func (c *fullCluster) DropAuthorities(context.Context) error {
@@ -94,11 +94,13 @@ func TestFullRotation(t *testing.T) {
 
 	c.now, c.leader = c.now.Add(50*time.Second), "n2"
 	c.want("")
-	c.now = c.now.Add(50 * time.Second)
-	c.want("")
-	c.now = c.now.Add(10 * time.Second)
-	c.want("tokens n1 n2 n3 authorities")
-	if s := c.status(); s.Stage != StageDone || !s.All || len(s.Affected) != 1 {
+	c.now, c.refusal = c.now.Add(10*time.Second), errors.New("a webhook is down")
+	if err := c.runners["n2"].step(t.Context()); err == nil || c.status().Problem != c.refusal.Error() {
+		t.Errorf("got %v, and status %+v", err, c.status())
+	}
+	c.refusal, c.members = nil, c.members[:2]
+	c.want("tokens tokens n1 n2 authorities")
+	if s := c.status(); s.Stage != StageDone || !s.All || s.Problem != "" || len(s.Affected) != 2 || !strings.HasPrefix(s.Affected[1], "n3 was removed") {
 		t.Errorf("in the end: %+v", s)
 	}
 	if rec, _, err := c.runners["n1"].read(t.Context()); err != nil || rec.Full.Sealed != nil {

@@ -30,9 +30,10 @@ type Status struct {
 
 	// The rest is for full rotations.
 
-	All          bool     `json:"all,omitempty"`
-	GraceSeconds float64  `json:"graceSeconds,omitempty"`
-	Affected     []string `json:"affected,omitempty"` // credentials that their users have to fetch again
+	All       bool      `json:"all,omitempty"`
+	GraceEnds time.Time `json:"graceEnds,omitzero"` // known once all members use the new keys
+	Problem   string    `json:"problem,omitempty"`  // why the leader cannot go on
+	Affected  []string  `json:"affected,omitempty"` // credentials that their users have to fetch again
 }
 
 // InTurn reports whether members take the stage one after the other, in the order of Waiting.

@@ -61,7 +61,6 @@ type Runner struct {
 	cfg  Config
 	done taken // what this process has put to use
 
-	graceBegan time.Time // when this member, leading, saw that all use the new keys of a full rotation
 }
 
 // New returns a runner that starts nothing.
@@ -125,7 +124,7 @@ func (r *Runner) step(ctx context.Context) error {
 		return err
 	}
 	if rec.Full != nil {
-		if finished, err := r.finishStage(ctx, rec); err != nil || !finished {
+		if finished, err := r.finishStage(ctx, rec, mod); err != nil || !finished {
 			return err
 		}
 	}
@@ -171,7 +170,7 @@ func (r *Runner) take(ctx context.Context, rec *record) error {
 		if err := r.cfg.Taken(ctx, rec.Stage); err != nil {
 			return fmt.Errorf("use keys of stage %s: %w", rec.Stage, err)
 		}
-		r.done, r.graceBegan = mine, time.Time{}
+		r.done = mine
 	}
 	key := []byte(takenPrefix + r.cfg.Name)
 	value, err := json.Marshal(mine)
@@ -201,14 +200,14 @@ func (r *Runner) adopt(stages pki.Stages, stage Stage) error {
 	if err != nil || reached > stage.order()+1 {
 		return err
 	}
-	if stages.Full != nil && reached <= stage.order() {
+	if stages.Full != nil {
+		if reached > stage.order() {
+			return nil // this process started with them
+		}
 		if err := pki.SetPending(r.cfg.Dir, stages.Full[stage.order()], r.cfg.Now()); err != nil {
 			return err
 		}
 		return ErrRestart
-	}
-	if stages.Full != nil {
-		return nil // this process started with them
 	}
 	data := map[Stage][]byte{StageTrust: stages.Trust, StageIssue: stages.Issue, StageDrop: stages.Drop}[stage]
 	return pki.AdoptPeers(r.cfg.Dir, data, r.cfg.Name, r.cfg.Now())
@@ -308,7 +307,7 @@ func (r *Runner) Status(ctx context.Context) (Status, error) {
 	}
 	s := Status{ID: rec.ID, Stage: rec.Stage, Started: rec.Started, By: rec.By, Waiting: waiting}
 	if rec.Full != nil {
-		s.All, s.GraceSeconds, s.Affected = true, rec.Full.Grace.Seconds(), rec.Full.Affected
+		s.All, s.GraceEnds, s.Affected, s.Problem = true, rec.Full.GraceEnds, rec.Full.Affected, rec.Full.Problem
 	}
 	return s, nil
 }
