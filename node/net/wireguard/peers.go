@@ -117,18 +117,18 @@ func (d *Device) SetKey(key Key) error {
 	return nil
 }
 
-// changes is what leads from the peers that there are to those that there should be: who
-// goes first, for a network to be free for who takes it over.
+// changes is what leads from the peers that there are to those that there should be. Removals
+// come last: a new key takes over the networks of the old one, and no packet is without a peer.
 func (d *Device) changes(have []wgtypes.Peer, want []Peer, now time.Time) []wgtypes.PeerConfig {
 	missing := map[Key]Peer{}
 	for _, p := range want {
 		missing[p.Key] = p
 	}
-	var out []wgtypes.PeerConfig
+	var out, removals []wgtypes.PeerConfig
 	for _, h := range have {
 		w, wanted := missing[h.PublicKey]
 		if !wanted {
-			out = append(out, wgtypes.PeerConfig{PublicKey: h.PublicKey, Remove: true})
+			removals = append(removals, wgtypes.PeerConfig{PublicKey: h.PublicKey, Remove: true})
 			continue
 		}
 		delete(missing, h.PublicKey)
@@ -153,7 +153,7 @@ func (d *Device) changes(have []wgtypes.Peer, want []Peer, now time.Time) []wgty
 			ReplaceAllowedIPs: true, AllowedIPs: networks(p.Networks),
 		})
 	}
-	return out
+	return append(out, removals...)
 }
 
 // moved says whether the device should look for a peer where it is said to be. While the
