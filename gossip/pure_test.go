@@ -158,3 +158,20 @@ func TestMeshTailsAll(t *testing.T) {
 		t.Error("a mesh is drawn anew")
 	}
 }
+
+func TestRestartedMemberIsNoSuspectWhileItsStreamOpens(t *testing.T) {
+	began := time.Unix(1000, 0)
+	v := view{
+		self:     Member{Name: "n1", Self: true},
+		peers:    map[string]peer{"n2": {name: "n2", standing: standingAlive}},
+		evidence: map[string]evidence{"n2": {known: true, broken: true}},
+		before:   map[string]Member{"n2": {Name: "n2", State: StateRestarting, Until: began.Add(time.Minute)}},
+		limits:   thresholds{suspect: time.Second, dead: 2 * time.Second},
+	}
+	for second, want := range []State{StateRestarting, StateRestarting, StateSuspect} {
+		v.now = began.Add(time.Duration(second) * time.Second)
+		if v.before = v.members(); v.before["n2"].State != want {
+			t.Errorf("after %d s: %s, want %s", second, v.before["n2"].State, want)
+		}
+	}
+}

@@ -106,7 +106,7 @@ func (v view) members() map[string]Member {
 		if !v.now.Before(m.Until) {
 			m.Until = time.Time{}
 		}
-		out[name] = m
+		out[name] = v.finishRestart(m, v.before[name])
 	}
 	out[v.self.Name] = v.self
 	for name, m := range out {
@@ -119,6 +119,20 @@ func (v view) members() map[string]Member {
 		out[name] = m
 	}
 	return out
+}
+
+// finishRestart keeps a member that was b before restarting for a moment after serf has heard of
+// its next daemon. The stream to the old one is still broken then, and a suspicion would end the
+// connections that are opening to its pods.
+func (v view) finishRestart(m, b Member) Member {
+	if m.State != StateSuspect || b.State != StateRestarting || !v.now.Before(b.Until) {
+		return m
+	}
+	m.State, m.Until = StateRestarting, b.Until
+	if soon := v.now.Add(v.limits.dead); soon.Before(m.Until) {
+		m.Until = soon
+	}
+	return m
 }
 
 // silentSince tells since when nothing was heard of a member that was b before.
