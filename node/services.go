@@ -42,6 +42,7 @@ func (n *Node) proxyPart(keys *pki.Bundle, agent *gossip.Agent) (part, <-chan pr
 	}
 	cfg.Homes = []balance.Home{{Service: apiHome(), Own: api, Serving: true}, {Service: dnsHome()}}
 	cfg.Doubts = func() map[string]proxy.Doubt { return doubtsOf(agent.Members()) }
+	cfg.DeadAPIs = func() []netip.AddrPort { return deadAPIs(agent.Members()) }
 	p, err := proxy.New(cfg)
 	if err != nil {
 		return part{}, nil, err
@@ -119,6 +120,18 @@ func doubtsOf(members []gossip.Member) map[string]proxy.Doubt {
 			out[m.Name] = proxy.Suspect
 		case slices.Contains([]gossip.State{gossip.StateDead, gossip.StateLeft}, m.State):
 			out[m.Name] = proxy.Dead
+		}
+	}
+	return out
+}
+
+// deadAPIs are the API servers of members that this daemon saw die, unless another has the address.
+func deadAPIs(members []gossip.Member) []netip.AddrPort {
+	var out []netip.AddrPort
+	alive := apiServers(members)
+	for _, m := range members {
+		if m.State == gossip.StateDead && !m.Unheard && m.API.IsValid() && !slices.Contains(alive, m.API) {
+			out = append(out, m.API)
 		}
 	}
 	return out

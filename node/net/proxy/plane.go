@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -25,6 +27,17 @@ type plane struct {
 	run   func(ctx context.Context) error // until ctx ends
 	lost  func([]lostEndpoint)            // told of endpoints on nodes that are not heard from; may be nil
 	close func()
+}
+
+// disconnectNew ends the TCP connections to servers that are dead now and were not before. It
+// returns now.
+func (p *plane) disconnectNew(before, now []netip.AddrPort) []netip.AddrPort {
+	for _, addr := range now {
+		if p.lost != nil && !slices.Contains(before, addr) {
+			p.lost([]lostEndpoint{{addr: addr, protocol: corev1.ProtocolTCP}})
+		}
+	}
+	return now
 }
 
 // kubePlane serves by a provider of upstream, whose loop cannot be stopped. watch runs beside it

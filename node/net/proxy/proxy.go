@@ -93,6 +93,10 @@ type Config struct {
 	Doubts  func() map[string]Doubt // whom this node does not hear from, by name
 	Changed <-chan struct{}         // says that Doubts may have changed
 
+	// DeadAPIs lists the API servers of dead members. Clients that were led to one while this
+	// daemon restarted are disconnected; their endpoints name no node that Doubts could have.
+	DeadAPIs func() []netip.AddrPort
+
 	Log *slog.Logger
 }
 
@@ -101,8 +105,8 @@ type Config struct {
 func DefaultConfig() Config {
 	return Config{
 		Mode: Auto, Pins: "/sys/fs/bpf/moot",
-		Doubts: func() map[string]Doubt { return nil },
-		Log:    slog.Default(),
+		Doubts: func() map[string]Doubt { return nil }, DeadAPIs: func() []netip.AddrPort { return nil },
+		Log: slog.Default(),
 	}
 }
 
@@ -123,8 +127,8 @@ func (c *Config) Validate() error {
 	if !slices.Contains(Modes(), c.Mode) {
 		errs = append(errs, fmt.Errorf("mode %q: must be one of %v", c.Mode, Modes()))
 	}
-	if c.Doubts == nil || c.Log == nil {
-		errs = append(errs, errors.New("doubts or logger: not set"))
+	if c.Doubts == nil || c.DeadAPIs == nil || c.Log == nil {
+		errs = append(errs, errors.New("doubts, dead API servers or logger: not set"))
 	}
 	return errors.Join(errs...)
 }
@@ -204,10 +208,12 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 	defer stopInformers()
 	group.Go(func() error { return plane.run(ctx) })
 	group.Go(func() error {
+		var dead []netip.AddrPort
 		for {
 			select {
 			case <-changed:
 				provider.doubt(p.cfg.Doubts())
+				dead = plane.disconnectNew(dead, p.cfg.DeadAPIs())
 			case <-ctx.Done():
 				return nil
 			}
