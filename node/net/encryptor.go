@@ -207,6 +207,9 @@ func (e *encryptor) judge(members []Member, contact wireguard.Contact, now time.
 		case !encrypts: // says it itself, in the register
 		case e.reached[m.Machine]:
 			l.protection = encrypted
+			if m.Alive && !l.heard { // with a new key, for instance: the warning ends when it answers
+				waits.keys = append(waits.keys, key)
+			}
 		case l.heard:
 			l.protection = encrypted
 			e.reached[m.Machine], e.unsaved = true, true
