@@ -26,6 +26,11 @@ import (
 //go:embed deploy.yaml
 var Manifest string
 
+// LeaderManifest runs it on Moot's leader, in place of the Deployment in [Manifest].
+//
+//go:embed on-leader.yaml
+var LeaderManifest string
+
 // ManagerImage is an image of the program in the folder controller-manager.
 const ManagerImage = "moot.example/cloud-controller-manager:v1"
 

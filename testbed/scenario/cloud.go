@@ -38,7 +38,8 @@ type clouded struct {
 	via   string
 	url   string
 	owner *cloud.Client
-	front string // address of the LoadBalancer Service
+	left  []string // nodes whose machines are there
+	front string   // address of the LoadBalancer Service
 }
 
 // Cloud runs the sample's cloud controller manager on nodes that wait for one. They get
@@ -49,7 +50,7 @@ func (b *Bed) Cloud(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	c := &clouded{space: s, via: b.Nodes[0]}
+	c := &clouded{space: s, via: b.Nodes[0], left: slices.Clone(b.Nodes)}
 	machine, err := b.Machine(ctx, "cloud")
 	if err != nil {
 		return err
@@ -81,7 +82,8 @@ func (b *Bed) Cloud(ctx context.Context) (err error) {
 		{"the manager starts", c.install},
 		{"a LoadBalancer Service", c.balance},
 		{"a node is tainted again", c.again},
-		{"the node of the manager that leads is switched off, then deleted", c.lose},
+		{"the node of the manager that leads is switched off, then deleted", c.loseHolder},
+		{"the manager runs on Moot's leader alone, which is then lost likewise", c.loseLeader},
 		{"the Service is deleted", c.unbalance},
 	})
 }
@@ -311,9 +313,8 @@ func (c *clouded) again(ctx context.Context) (string, error) {
 	return "it is told its new zone", c.completed(ctx, name, m.Zone)
 }
 
-// lose takes the node of the manager that leads. Another takes over, and finds the machine
-// off, which keeps the Node, and then gone.
-func (c *clouded) lose(ctx context.Context) (string, error) {
+// loseHolder takes the node of the manager that holds the Lease.
+func (c *clouded) loseHolder(ctx context.Context) (string, error) {
 	holder, err := c.Kubectl(ctx, c.via, "-n", "kube-system", "get", "lease", managerName, "-o", "jsonpath={.spec.holderIdentity}")
 	if err != nil {
 		return "", err
@@ -322,8 +323,57 @@ func (c *clouded) lose(ctx context.Context) (string, error) {
 	if !slices.Contains(c.Nodes, victim) {
 		return "", fmt.Errorf("the lease is held by %q", holder)
 	}
-	left := c.Others(victim)
-	c.via = left[0]
+	return c.lose(ctx, victim)
+}
+
+// loseLeader changes to managers that follow Moot's leader, lets the lead move, and takes the leader.
+func (c *clouded) loseLeader(ctx context.Context) (string, error) {
+	const manifest = "/tmp/on-leader.yaml"
+	if err := os.WriteFile(c.File(c.via, manifest), []byte(cloud.LeaderManifest), 0o600); err != nil {
+		return "", err
+	}
+	for _, args := range [][]string{{"delete", "deployment", managerName}, {"apply", "-f", manifest}} {
+		if _, err := c.Kubectl(ctx, c.via, append(args, "--namespace=kube-system")...); err != nil {
+			return "", err
+		}
+	}
+	leader, err := c.activeOnLeader(ctx)
+	if err != nil {
+		return "", err
+	}
+	if err := errors.Join(c.Stop(ctx, leader), c.Start(ctx, leader)); err != nil {
+		return "", err
+	}
+	if leader, err = c.activeOnLeader(ctx); err != nil {
+		return "", err
+	}
+	return c.lose(ctx, leader)
+}
+
+// activeOnLeader waits until the managers' logs say that the leader's works and the others wait.
+func (c *clouded) activeOnLeader(ctx context.Context) (leader string, err error) {
+	err = c.eventually(ctx, "only the leader's manager works", func(ctx context.Context) error {
+		if leader, err = c.Leader(ctx, c.via); err != nil {
+			return err
+		}
+		logs, err := c.Kubectl(ctx, c.via, "-n", "kube-system", "logs", "-l", "runs=on-leader", "--tail=-1")
+		for _, node := range c.left {
+			waits := strings.LastIndex(logs, fmt.Sprintf(`"Waiting until this node leads" node=%q`, node))
+			works := strings.LastIndex(logs, fmt.Sprintf(`"This node leads" node=%q`, node)) > waits
+			if waits < 0 || works != (node == leader) {
+				err = errors.Join(err, fmt.Errorf("%s leads; the manager on %s has started: %v, works: %v", leader, node, waits >= 0, works))
+			}
+		}
+		return err
+	})
+	return leader, err
+}
+
+// lose takes the node of the manager that works. Another takes over, and finds the machine
+// off, which keeps the Node, and then gone.
+func (c *clouded) lose(ctx context.Context, victim string) (string, error) {
+	left := slices.DeleteFunc(c.left, func(node string) bool { return node == victim })
+	c.left, c.via = left, left[0]
 	m, err := c.owner.Machine(ctx, machineID(victim))
 	if err != nil {
 		return "", err

@@ -3,7 +3,8 @@
 //
 //	controller-manager --cloud-provider sample --cloud-config FILE --cluster-cidr 10.42.0.0/16
 //
-// The file has the url of the cloud, see [provider.Config]. deploy.yaml runs it in a cluster.
+// The file has the url of the cloud, see [provider.Config]. deploy.yaml runs it in a cluster,
+// on-leader.yaml on Moot's leader.
 package main
 
 import (
@@ -32,8 +33,17 @@ func main() {
 	if err != nil {
 		klog.Fatalf("make the options: %v", err)
 	}
-	command := app.NewCloudControllerManagerCommand(opts, initialize, app.DefaultInitFuncConstructors,
-		names.CCMControllerAliases(), cliflag.NamedFlagSets{}, wait.NeverStop)
+	var flags cliflag.NamedFlagSets
+	node := flags.FlagSet("moot").String("moot-node", "", "run the controllers only while this node is Moot's leader; use with --leader-elect=false")
+	start := func(c *config.CompletedConfig) cloudprovider.Interface {
+		cloud := initialize(c)
+		if *node != "" {
+			followLeader(c.Client.Discovery().RESTClient(), *node)
+		}
+		return cloud
+	}
+	command := app.NewCloudControllerManagerCommand(opts, start, app.DefaultInitFuncConstructors,
+		names.CCMControllerAliases(), flags, wait.NeverStop)
 	os.Exit(cli.Run(command))
 }
 
