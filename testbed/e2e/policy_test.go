@@ -2,7 +2,11 @@ package e2e
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"testing"
+
+	"github.com/mootkube/moot/testbed/caller"
 )
 
 // A policy decides who reaches a pod, also for a pod that asks as soon as it starts.
@@ -61,4 +65,60 @@ metadata: {name: silent, labels: {asks: web, silent: "yes"}}
 spec: {restartPolicy: Never, containers: [{name: web, image: $IMAGE, command: [/web, get, "` + service + `"]}]}
 `)
 	s.wait("jsonpath={.status.phase}=Failed", "pod/silent")
+}
+
+// A policy holds without the daemon and without the host's firewall rules.
+func TestNetworkPolicyOutlivesTheDaemon(t *testing.T) {
+	s := newSpace(t)
+	r := s.run()
+	s.apply(`
+apiVersion: v1
+kind: Pod
+metadata: {name: client}
+spec:
+  terminationGracePeriodSeconds: 1
+  containers: [{name: web, image: $IMAGE, command: [/web, ask, "--listen=:8080", --every=50ms, --timeout=1s, "` + r.podIP + `:8080"]}]
+`)
+	s.wait("condition=Ready", "pod/client")
+	reports := "http://" + s.field("pod/client", ".status.podIP") + ":8080/"
+	// answered reports whether any of the tries since the last call, at least ten, was answered.
+	answered := func() bool {
+		s.eventually("ten tries", func() error {
+			text, err := curl(t.Context(), reports+"peek")
+			if err == nil && decode[[]caller.Report](t, text)[0].Tries < 10 {
+				err = errors.New(text)
+			}
+			return err
+		})
+		text, err := curl(t.Context(), reports+"take")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return len(decode[[]caller.Report](t, text)[0].Clients) > 0
+	}
+	until := func(want bool) {
+		s.eventually(fmt.Sprint("answered: ", want), func() error {
+			if answered() != want {
+				return errors.New("not yet")
+			}
+			return nil
+		})
+	}
+	until(true)
+	s.apply(`
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: nobody}
+spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Ingress]}
+`)
+	until(false)
+	runBed(t, "kill", node)
+	shell(t, "nft flush ruleset")
+	leaked := []bool{answered(), answered()}
+	runBed(t, "start", node)
+	if leaked = append(leaked, answered(), answered()); slices.Contains(leaked, true) {
+		t.Errorf("answered while the daemon was killed, down, starting, back: %v", leaked)
+	}
+	s.kubectl("delete", "networkpolicy", "nobody")
+	until(true)
 }

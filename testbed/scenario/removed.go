@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/mootkube/moot/testbed"
@@ -44,11 +45,10 @@ func (b *Bed) Removed(ctx context.Context) error {
 	if _, err := b.on(ctx, via, nil, "moot", "remove", gone); err == nil {
 		return errors.New("a member that lives was removed without --force")
 	}
-	watched := make(chan time.Time, 1)
-	go func() {
-		_, _ = b.Kubectl(ctx, gone, "--server=https://"+b.api(via), "get", "configmaps", "-A", "--watch")
-		watched <- time.Now()
-	}()
+	watched, err := b.openStreams(ctx, gone, via)
+	if err != nil {
+		return err
+	}
 	began := time.Now()
 	if _, err := b.on(ctx, via, nil, "moot", "remove", "--force", gone); err != nil {
 		return err
@@ -63,9 +63,9 @@ func (b *Bed) Removed(ctx context.Context) error {
 	}
 	select {
 	case at := <-watched:
-		b.Printf("the daemon of %s ended %s after it was removed, and what it watched elsewhere %s after", gone, seconds(stopped), seconds(at.Sub(began)))
+		b.Printf("the daemon of %s ended %s after it was removed, and its watch and exec elsewhere %s after", gone, seconds(stopped), seconds(at.Sub(began)))
 	case <-time.After(10 * time.Second):
-		return errors.New("what it watches on another node goes on")
+		return errors.New("its watch or its exec on another node goes on")
 	}
 	if err := b.tryKeys(ctx, keys, others, false); err != nil {
 		return err
@@ -88,6 +88,35 @@ func (b *Bed) Removed(ctx context.Context) error {
 	}
 	b.Printf("with an empty disk and a token it is a member again")
 	return b.wholeAgain(ctx)
+}
+
+// openStreams has a node watch and exec through the API of another. The channel tells when both
+// have ended.
+func (b *Bed) openStreams(ctx context.Context, from, via string) (<-chan time.Time, error) {
+	err := b.eventually(ctx, "a pod is created", func(ctx context.Context) error {
+		_, err := b.Kubectl(ctx, via, "run", "visited", "--image="+testbed.DemoImage, `--overrides={"spec":{"nodeName":"`+via+`"}}`)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	if _, err := b.Kubectl(ctx, via, "wait", "--for=condition=Ready", "--timeout=3m", "pod/visited"); err != nil {
+		return nil, err
+	}
+	ended, server := make(chan time.Time, 1), "--server=https://"+b.api(via)
+	go func() {
+		var streams sync.WaitGroup
+		streams.Go(func() { _, _ = b.Kubectl(ctx, from, server, "get", "configmaps", "-A", "--watch") })
+		streams.Go(func() { // by the older protocol, which the API server only passes on
+			_, _ = b.on(ctx, from, []string{"KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false"}, "kubectl", server, "exec", "visited", "--", "/web", "serve", "--addr=:9090")
+		})
+		streams.Wait()
+		ended <- time.Now()
+	}()
+	return ended, b.eventually(ctx, "the exec runs", func(ctx context.Context) error {
+		_, err := b.Kubectl(ctx, via, "exec", "visited", "--", "/web", "get", "http://127.0.0.1:9090/")
+		return err
+	})
 }
 
 func (b *Bed) hasStopped(ctx context.Context, node string) error {

@@ -69,6 +69,7 @@ func all(ctx context.Context, t *testing.T, b *scenario.Bed) error {
 		{"most crash at once", func() error { return b.Majority(ctx, "n2", 2*time.Minute) }},
 		{"a disk is put back", func() error { return b.PutBack(ctx, "n3", 10) }},
 		{"offline boot", func() error { return b.Offline(ctx, "n2", true) }},
+		{"all keys are replaced under faults", func() error { return b.RotateAll(ctx, true) }},
 	} {
 		began := time.Now()
 		if !t.Run(test.name, func(t *testing.T) {
