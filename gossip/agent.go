@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -204,7 +205,26 @@ func (a *Agent) accept(ctx context.Context, r *running, s Stream) {
 			return
 		}
 		_ = s.Close()
+	default:
+		if handle := a.cfg.Handlers[s.Protocol]; handle != nil {
+			handle(ctx, s.Conn)
+		}
+		_ = s.Close()
 	}
+}
+
+// Dial opens a stream to a member; see [Config.Handlers].
+func (a *Agent) Dial(ctx context.Context, name, protocol string) (net.Conn, error) {
+	r := a.current()
+	if r == nil {
+		return nil, errNotRunning
+	}
+	to, ok := a.addressOf(name)
+	if !ok {
+		return nil, errors.New("address is not known")
+	}
+	conn, _, err := r.port.Dial(ctx, to, name, protocol)
+	return conn, err
 }
 
 // drainEvents keeps serf from waiting for its reader. Events are hints: what

@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -61,6 +62,9 @@ type Config struct {
 	// connection and runs in a goroutine of its own; Run waits for it, so it
 	// ends once the connection is closed. Nil closes such connections.
 	Join func(net.Conn)
+	// Handlers serve the members' streams of other protocols, each in a goroutine of its
+	// own. A stream is closed when its handler returns.
+	Handlers map[string]func(context.Context, net.Conn)
 
 	// Network carries the traffic: nil for real sockets.
 	Network Network

@@ -11,10 +11,11 @@ import (
 
 // The protocols that share the port, as TLS negotiates them (ALPN).
 const (
-	ProtocolGossip  = "moot-gossip" // memberlist's streams
-	ProtocolStore   = "moot-store"  // replication
-	ProtocolHistory = "moot-terms"  // the history that members share
-	ProtocolJoin    = "moot-join"   // a node that is no member yet; the client is unauthenticated
+	ProtocolGossip  = "moot-gossip"  // memberlist's streams
+	ProtocolStore   = "moot-store"   // replication
+	ProtocolHistory = "moot-terms"   // the history that members share
+	ProtocolPrimary = "moot-primary" // the primary component
+	ProtocolJoin    = "moot-join"    // a node that is no member yet; the client is unauthenticated
 )
 
 // Network carries an agent's traffic: real sockets, or one in memory in tests

@@ -21,7 +21,7 @@ func serverTLS(identity func() (*tls.Certificate, *x509.CertPool, error)) *tls.C
 				return nil, fmt.Errorf("%w: %d protocols offered", errStranger, len(hello.SupportedProtos))
 			}
 			protocol := hello.SupportedProtos[0]
-			if !slices.Contains([]string{ProtocolGossip, ProtocolStore, ProtocolHistory, ProtocolJoin}, protocol) {
+			if !slices.Contains([]string{ProtocolGossip, ProtocolStore, ProtocolHistory, ProtocolPrimary, ProtocolJoin}, protocol) {
 				return nil, fmt.Errorf("%w: unknown protocol", errStranger)
 			}
 			cert, roots, err := identity()

@@ -2,7 +2,6 @@ package gossip
 
 import (
 	"context"
-	"errors"
 	"net"
 	"time"
 
@@ -70,17 +69,11 @@ func (a *Agent) historyMembers() []history.Member {
 }
 
 func (a *Agent) dialHistory(ctx context.Context, name string) (net.Conn, error) {
-	r := a.current()
-	if r == nil {
-		return nil, errNotRunning
-	}
-	to, ok := a.addressOf(name)
-	if !ok {
-		return nil, errors.New("address is not known")
-	}
-	conn, _, err := r.port.Dial(ctx, to, name, ProtocolHistory)
-	return conn, err
+	return a.Dial(ctx, name, ProtocolHistory)
 }
+
+// Upstream is [history.History.Upstream]. It needs [Config.Shared].
+func (a *Agent) Upstream() (name string, changed <-chan struct{}) { return a.history.Upstream() }
 
 // countAsYoungest has this node lead last: the others went on without it.
 func (a *Agent) countAsYoungest() {

@@ -192,6 +192,16 @@ func (h *History) place() place {
 	return place{here: h.solo || h.role == term.Leader, upstream: h.upstream, term: h.term, changed: h.changed}
 }
 
+// Upstream names the member to which this node sends writes: itself if it leads, nobody
+// during an election. The channel is closed when that may have changed.
+func (h *History) Upstream() (name string, changed <-chan struct{}) {
+	at := h.place()
+	if at.here {
+		return h.cfg.Name, at.changed
+	}
+	return at.upstream, at.changed
+}
+
 // status is what this node tells of itself.
 func (h *History) status() *status {
 	self := h.self()
