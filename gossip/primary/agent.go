@@ -1,0 +1,189 @@
+package primary
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/mootkube/moot/gossip/wake"
+)
+
+// changeTimeout is how long a change of leader or members may take before callers are told
+// that this side is not primary.
+const changeTimeout = 6 * time.Second
+
+// Fence guards the pods of this node. No method waits for pods.
+type Fence interface {
+	// Report fills in Held, Wanted and Disarmed. It raises StopsWithin if an earlier daemon
+	// left a longer lease.
+	Report(*Report)
+	// Renew arms the fence with a lease and lets identities start. It ignores a lease that has
+	// expired. If the last one has, its pods stop regardless.
+	Renew(start time.Duration, granted []string) error
+	// Disarm lets pods run without a lease, and lets identities start.
+	Disarm(granted []string) error
+	// Revoke ends the lease at once.
+	Revoke() error
+}
+
+// State is what a member keeps on disk.
+type State struct {
+	Promised Term   `json:"promised"`
+	Record   Record `json:"record"`
+}
+
+// Config is what an [Agent] needs.
+type Config struct {
+	Self       Member
+	TieBreaker TieBreaker
+	Witness    Witness // nil: none
+	Fence      Fence
+
+	State State             // as last saved
+	Save  func(State) error // returns when it is on disk
+
+	// Upstream names the member through which this node reaches the leader: itself if it leads,
+	// empty during an election. The channel is closed when that may have changed.
+	Upstream func() (name string, changed <-chan struct{})
+	Dial     func(ctx context.Context, name string) (net.Conn, error)
+	// Clock is the fence's: it cannot be set, and goes on while the machine is suspended.
+	Clock func() time.Duration
+	Log   *slog.Logger
+}
+
+// Agent is this node's part in the protocol. Its methods may be called from many goroutines.
+type Agent struct {
+	cfg     Config
+	leader  *leader
+	hurry   wake.Signal
+	renewed wake.All
+	changed wake.All
+
+	handling sync.Mutex // held while the state or the fence is changed; taken before mu
+
+	mu         sync.Mutex
+	state      State
+	registered []Member
+	older      []string      // members whose version lacks this protocol
+	leaving    bool          // this node wants to leave the component
+	promise    Report        // what it reported with its last promise
+	left       bool          // a component has formed that knows that it is leaving
+	answered   time.Duration // when it last accepted or renewed, or started
+	confirmed  time.Duration // start of the last lease; 0: none
+	why        string        // this side is not primary
+	warning    string        // from the leader
+	witnessID  string
+	witnessErr error
+}
+
+// New returns an agent. It takes no part before [Agent.Register] and [Agent.Run].
+func New(cfg Config) *Agent {
+	a := &Agent{cfg: cfg, state: cfg.State, hurry: wake.New(), answered: cfg.Clock()}
+	a.leader = newLeader(a)
+	return a
+}
+
+// Run takes part until ctx ends.
+func (a *Agent) Run(ctx context.Context) {
+	var group sync.WaitGroup
+	group.Go(func() { a.leader.run(ctx) })
+	group.Go(func() { a.watchWitness(ctx) })
+	a.follow(ctx)
+	group.Wait()
+}
+
+// Register says which members the cluster has, alive or not, and which of them run a version
+// without this protocol. While there are any, the fence is disarmed and there is no component.
+func (a *Agent) Register(members []Member, older []string) error {
+	a.handling.Lock()
+	defer a.handling.Unlock()
+	defer a.changed.Fire()
+	a.mu.Lock()
+	a.registered, a.older = members, older
+	state := a.state
+	a.mu.Unlock()
+	a.leader.wake.Fire()
+	if len(older) == 0 {
+		return nil
+	}
+	err := a.cfg.Fence.Disarm(nil)
+	if len(state.Record.Components) > 0 {
+		err = errors.Join(err, a.save(State{Promised: state.Promised}))
+	}
+	return err
+}
+
+func (a *Agent) save(state State) error {
+	if err := a.cfg.Save(state); err != nil {
+		return fmt.Errorf("store the primary component: %w", err)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.state = state
+	return nil
+}
+
+// Hurry asks the leader for the next renewals at once, as an identity is wanted or free.
+func (a *Agent) Hurry() { a.hurry.Fire() }
+
+// Subscribe returns a channel that fires when [Agent.Status] may have changed.
+func (a *Agent) Subscribe() (changed <-chan struct{}, cancel func()) { return a.changed.Add() }
+
+// Confirm returns nil if this side was primary at some time after the call, or if nothing is
+// enforced. It takes three round trips. Otherwise the error says why this side is not primary.
+func (a *Agent) Confirm(ctx context.Context) error {
+	called := a.cfg.Clock()
+	return a.await(ctx, func() bool { return a.confirmed >= called || a.state.Record.isAlone(a.cfg.Self.ID) })
+}
+
+// Leave takes this node out of the component. When it returns nil, all members have stored that
+// it keeps its identities, and the fence is disarmed. Nothing more starts until [Agent.Stay].
+func (a *Agent) Leave(ctx context.Context) error {
+	a.mu.Lock()
+	a.leaving = true
+	a.mu.Unlock()
+	return a.await(ctx, func() bool { return a.left })
+}
+
+// Stay undoes [Agent.Leave].
+func (a *Agent) Stay() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.leaving, a.left = false, false
+}
+
+// await waits for renewals until doneLocked holds, or until they have stayed away for too long.
+func (a *Agent) await(ctx context.Context, doneLocked func() bool) error {
+	renewed, cancel := a.renewed.Add()
+	defer cancel()
+	for first := true; ; first = false {
+		a.mu.Lock()
+		done, why := len(a.older) > 0 || doneLocked(), a.whyLocked()
+		left := a.answered + changeTimeout - a.cfg.Clock()
+		a.mu.Unlock()
+		switch {
+		case done:
+			return nil
+		case left <= 0 || ctx.Err() != nil:
+			return errors.New(why)
+		case first:
+			a.Hurry()
+		}
+		wait(ctx, left, renewed)
+	}
+}
+
+// wait returns after d, or earlier with the signal or the end of ctx.
+func wait(ctx context.Context, d time.Duration, signal <-chan struct{}) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-ctx.Done():
+	case <-timer.C:
+	case <-signal:
+	}
+}

@@ -1,0 +1,106 @@
+package primary
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// Term numbers an attempt to form a component.
+type Term struct {
+	Number uint64 `json:"number"`
+	Leader string `json:"leader"` // its ID
+}
+
+// Compare orders terms by number, then by leader.
+func (t Term) Compare(other Term) int {
+	return cmp.Or(cmp.Compare(t.Number, other.Number), cmp.Compare(t.Leader, other.Leader))
+}
+
+// Member is a node of the cluster.
+type Member struct {
+	Name string `json:"name"`
+	// ID belongs to the data directory: a machine that joins again has another.
+	ID string `json:"id"`
+	// StopsWithin is the time from the start of a lease until its pods have surely stopped.
+	StopsWithin time.Duration `json:"stopsWithinNs,omitempty"`
+}
+
+// Component is a set of members. At most one of its tie-breakers is set.
+type Component struct {
+	Members []Member `json:"members"`           // in order of name
+	Decider string   `json:"decider,omitempty"` // ID of the member whose half wins a tie
+	Witness string   `json:"witness,omitempty"` // ID of the witness that decides a tie
+}
+
+func (c Component) equal(other Component) bool {
+	return c.Decider == other.Decider && c.Witness == other.Witness && slices.Equal(c.Members, other.Members)
+}
+
+// Parked is a member that keeps its identities without a lease, until it returns or is removed.
+type Parked struct {
+	Member
+	Identities []string `json:"identities"`
+}
+
+// Record is what members and the witness keep on disk. A record is never changed in place.
+type Record struct {
+	Term   Term `json:"term"`
+	Formed bool `json:"formed,omitempty"`
+	// Components are the last one known to have formed and all later attempts, the newest last.
+	Components []Component `json:"components,omitempty"`
+	// Absent members are outside the newest component and may still have a lease.
+	Absent []Member `json:"absent,omitempty"`
+	Parked []Parked `json:"parked,omitempty"`
+}
+
+// Newer reports whether r replaces other.
+func (r Record) Newer(other Record) bool {
+	return r.Term.Compare(other.Term) > 0 || r.Term == other.Term && r.Formed && !other.Formed
+}
+
+// Newest returns the component of the record's own term.
+func (r Record) Newest() Component {
+	if len(r.Components) == 0 {
+		return Component{}
+	}
+	return r.Components[len(r.Components)-1]
+}
+
+// Form returns the record after its newest component has formed.
+func (r Record) Form() Record {
+	r.Formed, r.Components = true, []Component{r.Newest()}
+	return r
+}
+
+// Fenced reports whether a member can run no identity, as far as the record knows.
+func (r Record) Fenced(id string) bool {
+	return !includes(r.Newest().Members, id) && !includes(r.Absent, id) && !r.isParked(id)
+}
+
+func (r Record) isParked(id string) bool {
+	return slices.ContainsFunc(r.Parked, func(p Parked) bool { return p.ID == id })
+}
+
+// isAlone reports whether a member is the whole component. No other can form without it.
+func (r Record) isAlone(id string) bool {
+	members := r.Newest().Members
+	return r.Formed && len(members) == 1 && members[0].ID == id
+}
+
+func includes(members []Member, id string) bool {
+	return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id })
+}
+
+// without returns the members that are not among others.
+func without(members, others []Member) []Member {
+	return slices.DeleteFunc(slices.Clone(members), func(m Member) bool { return includes(others, m.ID) })
+}
+
+func names(members []Member) []string {
+	var out []string
+	for _, m := range members {
+		out = append(out, m.Name)
+	}
+	return out
+}

@@ -1,0 +1,123 @@
+package primary
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Report is what a member tells the leader about its pods.
+type Report struct {
+	Member
+	Held     []string `json:"held,omitempty"`   // identities that may be running on it
+	Wanted   []string `json:"wanted,omitempty"` // identities that wait to start there
+	Disarmed bool     `json:"disarmed,omitempty"`
+	// Leaving: it votes, but is not to be in the next component.
+	Leaving bool `json:"leaving,omitempty"`
+}
+
+// Parks reports whether the member's pods may outlast its lease.
+func (r Report) Parks() bool { return (r.Disarmed || r.Leaving) && len(r.Held) > 0 }
+
+func membersOf(reports []Report) []Member {
+	var out []Member
+	for _, r := range reports {
+		out = append(out, r.Member)
+	}
+	return out
+}
+
+// Vote decides whether the members that are present may form the next component. It returns
+// the ID of the witness that has to agree, if any, or an error that says why they may not.
+//
+// All registered members together always may. That forms the first component, and the
+// first after missing members were removed. Removing only some does not help: with their
+// votes, the others may have formed a component before.
+func (r Record) Vote(present, registered []Member) (witness string, err error) {
+	if len(without(registered, present)) == 0 {
+		return "", nil
+	}
+	if len(r.Components) == 0 {
+		return "", errors.New("all members have to meet once")
+	}
+	for _, c := range r.Components {
+		votes := len(c.Members) - len(without(c.Members, present))
+		together := strings.Join(names(c.Members), ", ")
+		switch {
+		case 2*votes > len(c.Members):
+		case 2*votes < len(c.Members):
+			return "", fmt.Errorf("this side has %d of the %d members that were last primary (%s)", votes, len(c.Members), together)
+		case includes(present, c.Decider):
+		case c.Witness != "" && (witness == "" || witness == c.Witness):
+			witness = c.Witness
+		default:
+			return "", fmt.Errorf("this side has half of the members that were last primary (%s), without a tie-breaker", together)
+		}
+	}
+	return witness, nil
+}
+
+// Staying returns the members of the next component. If all are leaving, those of the newest
+// component stay, since the others may be gone at any moment.
+func (r Record) Staying(reports []Report) []Member {
+	staying := slices.DeleteFunc(slices.Clone(reports), func(m Report) bool { return m.Leaving })
+	if len(staying) == 0 {
+		staying = slices.DeleteFunc(slices.Clone(reports), func(m Report) bool { return !includes(r.Newest().Members, m.ID) })
+	}
+	if len(staying) == 0 {
+		staying = reports
+	}
+	return membersOf(staying)
+}
+
+// Attempt returns the record that proposes a component. Expired reports whether the lease of
+// a member that is not present has surely ended, and its pods with it.
+func (r Record) Attempt(term Term, c Component, reports []Report, registered []Member, expired func(Member) bool) Record {
+	present := membersOf(reports)
+	next := Record{
+		Term:       term,
+		Components: append(slices.DeleteFunc(slices.Clone(r.Components), c.equal), c),
+		Absent:     slices.DeleteFunc(without(slices.Concat(r.Absent, r.Newest().Members), present), expired),
+		Parked: slices.DeleteFunc(slices.Clone(r.Parked), func(p Parked) bool {
+			return includes(present, p.ID) || !includes(registered, p.ID)
+		}),
+	}
+	for _, m := range reports {
+		if m.Parks() {
+			next.Parked = append(next.Parked, Parked{Member: m.Member, Identities: m.Held})
+		}
+	}
+	return next
+}
+
+// Grants returns the identities that members may start, by member ID. The reports are the
+// answers of all members to one request.
+func (r Record) Grants(reports []Report) map[string][]string {
+	if len(r.Absent) > 0 || !slices.ContainsFunc(reports, func(m Report) bool { return len(m.Wanted) > 0 }) {
+		return nil
+	}
+	present, taken := membersOf(reports), map[string]bool{}
+	take := func(identities []string) {
+		for _, identity := range identities {
+			taken[identity] = true
+		}
+	}
+	for _, p := range r.Parked {
+		if !includes(present, p.ID) {
+			take(p.Identities)
+		}
+	}
+	for _, m := range reports {
+		take(m.Held)
+	}
+	grants := map[string][]string{}
+	for _, m := range reports {
+		for _, identity := range m.Wanted {
+			if !taken[identity] && !m.Leaving && includes(r.Newest().Members, m.ID) {
+				grants[m.ID], taken[identity] = append(grants[m.ID], identity), true
+			}
+		}
+	}
+	return grants
+}
