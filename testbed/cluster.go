@@ -316,7 +316,7 @@ func (c *Cluster) destroy(ctx context.Context, s *state) error {
 	if err := refuseMounts(c.cfg.Dir); err != nil {
 		return err
 	}
-	for _, name := range []string{"nodes", "delays", "registries", "bridge.netns", "state.json"} {
+	for _, name := range []string{"nodes", "shared", "delays", "registries", "bridge.netns", "state.json"} {
 		if err := os.RemoveAll(c.path(name)); err != nil {
 			return fmt.Errorf("remove cluster: %w", err)
 		}

@@ -161,18 +161,28 @@ func findGo() string {
 	return "go"
 }
 
-// BuildWebImage writes an image of the web app, testbed/web, as a tar file.
-// The binary is testbed-web of the binary directory, or else is built there.
-func (c *Cluster) BuildWebImage(ctx context.Context, name, file string) error {
-	binary := filepath.Join(c.cfg.Bin, "testbed-web")
+// Program returns the path of a program in the binary directory. If it is missing,
+// Program builds it from a Go package.
+func (c *Cluster) Program(ctx context.Context, name, pkg string) (string, error) {
+	binary := filepath.Join(c.cfg.Bin, name)
 	if _, err := os.Stat(binary); errors.Is(err, os.ErrNotExist) {
 		c.progress("building %s", binary)
-		cmd := exec.CommandContext(ctx, findGo(), "build", "-trimpath", "-o", binary, "./testbed/web")
+		cmd := exec.CommandContext(ctx, findGo(), "build", "-ldflags=-s -w", "-o", binary, pkg)
 		cmd.Dir = filepath.Dir(c.cfg.Bin)
 		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("build %s: %w: %s; run make build", binary, err, bytes.TrimSpace(out))
+			return "", fmt.Errorf("build %s: %w: %s; run make build", binary, err, bytes.TrimSpace(out))
 		}
+	}
+	return binary, nil
+}
+
+// BuildWebImage writes an image of the web app, testbed/web, as a tar file.
+// The binary is testbed-web of the binary directory, or else is built there.
+func (c *Cluster) BuildWebImage(ctx context.Context, name, file string) error {
+	binary, err := c.Program(ctx, "testbed-web", "./testbed/web")
+	if err != nil {
+		return err
 	}
 	return BuildImage(ImageSpec{
 		Name: name, Binary: binary, Path: "/web", Links: []string{"bin/tar"},

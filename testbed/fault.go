@@ -68,8 +68,8 @@ func (c *Cluster) powerOff(ctx context.Context, s *state, n *nodeState) error {
 	// Process 1 takes all others of its pid namespace with it. A frozen one
 	// dies on v1 when it thaws.
 	thaw := func() error {
-		if !n.Paused {
-			return nil
+		if err := thawPods(s.ID, n.Name); err != nil || !n.Paused {
+			return err
 		}
 		return freeze(ctx, s.ID, n.Name, false)
 	}

@@ -161,6 +161,17 @@ type Membership struct {
 		Busy      uint64 `json:"busy"`
 		Packets   uint64 `json:"packets"`
 	} `json:"refused"`
+	RunOnce RunOnce `json:"runOnce"`
+}
+
+// RunOnce is what a daemon says about workloads that must not run twice.
+type RunOnce struct {
+	Enforced   bool     `json:"enforced"`
+	Primary    bool     `json:"primary"`
+	Members    []string `json:"members"` // of the last formed component
+	TieBreaker string   `json:"tieBreaker"`
+	Why        string   `json:"why"` // this side is not primary
+	Stopped    []string `json:"stopped"`
 }
 
 // Alive lists the members that are well.

@@ -67,7 +67,7 @@ func (c *Cluster) boot(ctx context.Context, s *state, n *nodeState) error {
 		return fmt.Errorf("boot %s: %w", n.Name, err)
 	}
 	if err := json.NewEncoder(in).Encode(bootConfig{
-		Name: n.Name, Dir: dir, Disk: disk, Bin: s.Bin, MachineID: machineID(s.ID, n.Name),
+		Name: n.Name, Dir: dir, Disk: disk, Bin: s.Bin, Shared: c.Shared(), MachineID: machineID(s.ID, n.Name),
 		Files: c.etcFiles(s), Cgroups: hs,
 	}); err != nil {
 		return fmt.Errorf("boot %s: %w", n.Name, err)

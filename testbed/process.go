@@ -19,18 +19,27 @@ type process struct {
 	Start uint64 `json:"start"` // clock ticks since boot, field 22 of /proc/PID/stat
 }
 
-// identify reads the start time of a running process.
-func identify(pid int) (process, error) {
+// statFields returns at least 20 fields of /proc/PID/stat, from the third on.
+func statFields(pid int) ([]string, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		return process{}, fmt.Errorf("identify process %d: %w", pid, err)
+		return nil, err
 	}
 	// The command name may hold spaces and parentheses; fields count from
 	// the last closing one.
 	s := string(b)
 	fields := strings.Fields(s[strings.LastIndexByte(s, ')')+1:])
 	if len(fields) < 20 {
-		return process{}, fmt.Errorf("identify process %d: short stat line", pid)
+		return nil, errors.New("short stat line")
+	}
+	return fields, nil
+}
+
+// identify reads the start time of a running process.
+func identify(pid int) (process, error) {
+	fields, err := statFields(pid)
+	if err != nil {
+		return process{}, fmt.Errorf("identify process %d: %w", pid, err)
 	}
 	start, err := strconv.ParseUint(fields[19], 10, 64)
 	if err != nil {
@@ -61,14 +70,21 @@ func (p process) open() (*os.File, error) {
 	return f, nil
 }
 
-// alive reports whether p runs (a zombie does not).
+// alive reports whether p runs and has not begun to exit. After reboot(2) a node's
+// init stays in its exit for as long as a process of the node is frozen.
 func (p process) alive() bool {
 	f, err := p.open()
 	if err != nil {
 		return false
 	}
 	_ = f.Close()
-	return true
+	fields, err := statFields(p.PID)
+	if err != nil {
+		return false
+	}
+	const exiting = 0x4 // PF_EXITING
+	flags, err := strconv.ParseUint(fields[6], 10, 64)
+	return err == nil && flags&exiting == 0
 }
 
 // exited waits up to d for the process behind a pidfd to be dead.
@@ -95,6 +111,10 @@ func waitExit(ctx context.Context, pidfd *os.File, pid int) error {
 func (p process) killAndWait(ctx context.Context, thaw func() error) error {
 	f, err := p.open()
 	if errors.Is(err, os.ErrProcessDone) {
+		// A child that ended by itself still has to be collected.
+		if zombie, err := identify(p.PID); err == nil && zombie == p {
+			_, _ = unix.Wait4(p.PID, nil, unix.WNOHANG, nil)
+		}
 		return nil
 	}
 	if err != nil {

@@ -19,6 +19,7 @@ type bootConfig struct {
 	Dir       string            `json:"dir"`            // of the node, on the machine
 	Disk      string            `json:"disk,omitempty"` // file of the disk for the daemon's data, if it has one
 	Bin       string            `json:"bin"`
+	Shared    string            `json:"shared"` // on the machine, see [SharedDir]
 	MachineID string            `json:"machineID"`
 	Files     map[string]string `json:"files"` // under /etc: hosts, resolv.conf, …
 	Cgroups   []hierarchy       `json:"cgroups"`
@@ -57,6 +58,8 @@ func mountRoot(b bootConfig) error {
 		func() error { return makeOwnDirs(disk) },
 		func() error { return mountDisk(disk, b) },
 		func() error { return mountDev(disk) },
+		func() error { return hideWatchdogs(filepath.Join(disk, "dev")) },
+		func() error { return mountShared(disk, b) },
 		func() error { return mountKernel(disk, b) },
 		func() error { return mountRun(disk, b) },
 		func() error { return pivot(disk) },
@@ -188,6 +191,29 @@ func mountDev(disk string) error {
 		}
 		if err := unix.Mount(m.fstype, to, m.fstype, 0, m.opts); err != nil {
 			return fmt.Errorf("mount /dev/%s: %w", m.dir, err)
+		}
+	}
+	return nil
+}
+
+// hideWatchdogs covers the watchdog devices with one that cannot be opened. A node
+// that used them would reset the whole machine.
+func hideWatchdogs(dev string) error {
+	entries, err := os.ReadDir(dev)
+	if err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if !strings.HasPrefix(e.Name(), "watchdog") {
+			continue
+		}
+		path := filepath.Join(dev, e.Name())
+		err := unix.Mount(os.DevNull, path, "", unix.MS_BIND, "")
+		if err == nil {
+			err = unix.Mount("", path, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_NODEV, "")
+		}
+		if err != nil {
+			return fmt.Errorf("hide /dev/%s: %w", e.Name(), err)
 		}
 	}
 	return nil

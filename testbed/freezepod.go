@@ -1,0 +1,64 @@
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+)
+
+// FreezePod makes a pod impossible to kill, as hung storage does, until its node
+// crashes or boots again. It returns [errors.ErrUnsupported] without the freezer of
+// cgroup v1: that of v2 lets SIGKILL through.
+func (c *Cluster) FreezePod(ctx context.Context, node, uid string) error {
+	return c.withNode(node, func(s *state, _ *nodeState) error {
+		files, err := podFreezers(s.ID, node, uid)
+		if err == nil && len(files) != 1 {
+			err = fmt.Errorf("found %d cgroups", len(files))
+		}
+		if err == nil {
+			err = writeCgroup(files[0], "FROZEN")
+		}
+		if err != nil {
+			return fmt.Errorf("freeze pod %s on %s: %w", uid, node, err)
+		}
+		return waitFileContains(ctx, files[0], "FROZEN")
+	})
+}
+
+// thawPods undoes FreezePod for all pods of a node.
+func thawPods(id, node string) error {
+	files, err := podFreezers(id, node, "*")
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+		return err
+	}
+	for _, file := range files {
+		if err := writeCgroup(file, "THAWED"); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("thaw pod: %w", err)
+		}
+	}
+	return nil
+}
+
+// podFreezers lists the freezer.state files of the pods whose UID matches a pattern.
+func podFreezers(id, node, uid string) ([]string, error) {
+	hs, err := hierarchies()
+	if err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(hs, func(h hierarchy) bool { return h.Options == "freezer" })
+	if i < 0 {
+		return nil, errors.ErrUnsupported
+	}
+	var files []string
+	for _, class := range []string{"", "burstable", "besteffort"} {
+		found, err := filepath.Glob(filepath.Join(hs[i].node(id, node), "kubepods", class, "pod"+uid, "freezer.state"))
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, found...)
+	}
+	return files, nil
+}
