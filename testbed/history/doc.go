@@ -15,4 +15,7 @@
 //
 // A call without an answer may have been carried out at any time after it was
 // made, or never; the checks accept both.
+//
+// [CheckOnce] checks another record, the heartbeats of pods: no identity runs twice
+// at the same time. This is promised in partitions, too.
 package history

@@ -12,6 +12,7 @@
 //	web query TYPE NAME print records of a name; see query.go
 //	web owners ADDRESS  print which machines on the link say they have an address; see owners.go
 //	web nameserver ADDRESS ANSWER  serve one answer to all names; see query.go
+//	web identity LOG [SECONDS]  log that this pod runs; see identity.go
 //	web cat FILE...     print files
 //	web echo [ARG...]   print arguments
 //	web env             print the environment
@@ -92,6 +93,8 @@ func run(name string, args []string) error {
 		return fmt.Errorf("%s: an argument is missing", name)
 	}
 	switch name {
+	case "identity":
+		return logIdentity(args[0], args[1:])
 	case "write":
 		return os.WriteFile(args[0], []byte(strings.Join(args[1:], " ")+"\n"), 0o644)
 	case "touch":
