@@ -25,7 +25,7 @@ FROM ?= 2219adc 6d2a731
 SUITES ?= bookworm trixie
 ARCH ?= amd64 arm64
 
-ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime drop names traces hosts addresses removed rotate stranger consistency together upgrade packages)
+ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime drop names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
 
 .PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-objects sim-hours compare conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
@@ -141,7 +141,7 @@ verify-kernels: ## load every eBPF program on SUITES' stock kernels under QEMU a
 bin/accept: build
 	@$(GO) build -o $@ ./testbed/accept
 
-accept: root $(ACCEPT) ## all accept-… targets, one after the other (root, two hours)
+accept: root $(ACCEPT) ## all accept-… targets, one after the other (root, five hours)
 
 accept-up: up ## what make up gives: 3 nodes, the demo on them, equal digests; and down (root)
 	@$(TESTBED) exec n2 -- kubectl get nodes,pods -o wide && $(TESTBED) exec n3 -- moot status; \
@@ -241,6 +241,28 @@ accept-consistency: bin/accept ## clients on all nodes are answered as by one et
 accept-together: bin/accept ## clients at the same moment through 3 nodes, Helm among them, are answered as by one etcd (root)
 	GOBIN=$(CURDIR)/bin $(GO) install -ldflags '-s -w' helm.sh/helm/v4/cmd/helm@$$(sed -n 's/^HELM=//p' testbed/charts/build)
 	bin/accept together
+
+.PHONY: bin/testbed-csi
+bin/testbed-csi:
+	@$(GO) build -ldflags '-s -w' -o $@ ./testbed/csi
+
+accept-once accept-once-etcd accept-once-rounds: bin/testbed-csi
+
+accept-once: bin/accept ## StatefulSets and Jobs move in a partition and after a killed daemon, and never run twice (root)
+	bin/accept once
+
+accept-once-etcd: bin/accept ## an etcd StatefulSet loses nodes, and its pods run elsewhere within 20 s; local volumes (root)
+	bin/accept once-etcd
+
+accept-once-two: bin/accept ## two nodes with a witness, and with each other tie-breaker (root)
+	bin/accept once-two
+
+accept-once-more: bin/accept ## partition policies, restarts that disturb no pod, a reset by the fence, five nodes shrink to one (root)
+	bin/accept once-more
+
+accept-once-rounds: bin/accept ## no identity runs twice or stays down in 200 rounds of random faults (root, two hours, resumes)
+	bin/accept once-rounds --progress bin/once-rounds.progress
+	@rm bin/once-rounds.progress
 
 accept-upgrade: $(FROM:%=bin/older/%)
 accept-upgrade: bin/accept ## 4 nodes are upgraded one by one under load, from each version (commit) in FROM (root)

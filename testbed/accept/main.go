@@ -39,20 +39,24 @@ func main() {
 
 // settings are the flags.
 type settings struct {
-	bin     string
-	logs    string
-	nodes   int
-	rounds  int
-	objects int
-	soak    time.Duration
-	hold    time.Duration
-	wait    time.Duration
-	seed    uint64
-	ways    []string
-	faults  bool
-	from    string
-	verbose bool
-	given   func(flag string) bool
+	bin       string
+	logs      string
+	nodes     int
+	rounds    int
+	objects   int
+	soak      time.Duration
+	hold      time.Duration
+	wait      time.Duration
+	seed      uint64
+	ways      []string
+	faults    bool
+	from      string
+	verbose   bool
+	only      string
+	first     int
+	progress  string
+	leakCheck bool
+	given     func(flag string) bool
 }
 
 func newRoot() *cobra.Command {
@@ -85,16 +89,20 @@ func newRoot() *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&set.bin, "bin", set.bin, "directory of the binaries")
 	f.StringVar(&set.logs, "logs", set.logs, "directory for the daemons' logs when a scenario fails")
-	f.IntVar(&set.nodes, "nodes", set.nodes, "how many nodes (together: 3 unless set)")
-	f.IntVar(&set.rounds, "rounds", set.rounds, "how often what is timed is repeated; for together, how many pairs of helm upgrades (default 500)")
+	f.IntVar(&set.nodes, "nodes", set.nodes, "how many nodes (together, once-rounds: 3 unless set)")
+	f.IntVar(&set.rounds, "rounds", set.rounds, "how often what is timed is repeated; for together, how many pairs of helm upgrades (default 500); for once-rounds, the last round (default 200)")
 	f.IntVar(&set.objects, "objects", set.objects, "how many objects a new machine takes over")
 	f.DurationVar(&set.soak, "for", set.soak, "how long chaos and consistency last (MOOT_SOAK)")
 	f.BoolVar(&set.faults, "faults", true, "let leaders fail in consistency")
 	f.DurationVar(&set.hold, "cut", set.hold, "how long a cut lasts")
 	f.DurationVar(&set.wait, "patience", set.wait, "how long a condition is waited for")
-	f.Uint64Var(&set.seed, "seed", set.seed, "draws the faults")
+	f.Uint64Var(&set.seed, "seed", set.seed, "draws the faults (once-rounds: 1 unless set)")
 	f.StringSliceVar(&set.ways, "ways", set.ways, "what goes in the failover: a node that does not lead, or the leader in one of the ways")
 	f.StringVar(&set.from, "from", set.from, "directory of the older version for upgrade, below that of the binaries")
+	f.StringVar(&set.only, "only", "", "run only the parts of a once scenario whose title contains this")
+	f.IntVar(&set.first, "first", 1, "the first round of once-rounds")
+	f.StringVar(&set.progress, "progress", "", "file that lists the rounds of once-rounds that have passed; they are skipped")
+	f.BoolVar(&set.leakCheck, "leak-check", true, "look for what is left on this machine; turn it off to run several clusters side by side")
 	f.BoolVarP(&set.verbose, "verbose", "v", false, "tell what the testbed does")
 	return cmd
 }
@@ -108,6 +116,9 @@ type trial struct {
 
 // daemonFlags are those that a scenario wants.
 func daemonFlags(name string) []string {
+	if strings.HasPrefix(name, "once-") {
+		return onceFlags(name)
+	}
 	pool := "--load-balancer-pool=" + scenario.LoadBalancerPool
 	return map[string][]string{"cloud": {"--cloud-provider=external"}, "removed": {"--pod-security=baseline"}, "pool": {pool}, "pool-nft": {pool, "--service-proxy=nftables"}}[name]
 }
@@ -143,6 +154,11 @@ func trials() []trial {
 		{"stranger", "port scan, garbage, replayed packets, no token: nothing leaks, nothing crashes", strangerTrial, nil},
 		{"consistency", "clients on all nodes are answered as by one etcd, while leaders fail", consistencyTrial, nil},
 		{"together", "clients that act at the same moment through different nodes are answered as by one etcd", togetherTrial, nil},
+		{"once", "StatefulSets and Jobs move in a partition and after a killed daemon, and never run twice", onceTrial, []int{3}},
+		{"once-etcd", "an etcd StatefulSet loses nodes, and its pods run elsewhere within 20 s; local volumes", onceEtcdTrial, []int{3}},
+		{"once-two", "two nodes with a witness, and with each other tie-breaker", onceTwoTrial, []int{2}},
+		{"once-more", "partition policies, restarts that disturb no pod, a reset by the fence, five nodes shrink to one", onceMoreTrial, []int{5}},
+		{"once-rounds", "no identity runs twice or stays down in 200 rounds of random faults", onceRoundsTrial, nil},
 		{"upgrade", "nodes are upgraded one by one; clients notice nothing, nothing is lost", upgradeTrial, []int{4}},
 	}
 }
@@ -157,7 +173,7 @@ func (set settings) run(ctx context.Context, name string) error {
 	if sizes == nil {
 		sizes = []int{set.nodes}
 	}
-	if name == "together" && !set.given("nodes") {
+	if (name == "together" || name == "once-rounds") && !set.given("nodes") {
 		sizes = []int{3}
 	}
 	for _, set.nodes = range sizes {
@@ -175,7 +191,10 @@ func (set settings) try(ctx context.Context, t trial) error {
 		return err
 	}
 	o := scenario.Options{Bin: bin, Nodes: set.nodes, Out: os.Stdout, Patience: set.wait, BPF: t.name == "traces", Daemon: daemonFlags(t.name)}
-	if set.logs != "" {
+	o.NoLeakCheck, o.Only = !set.leakCheck, set.only
+	if strings.HasPrefix(t.name, "once") {
+		o.Logs = set.onceLogs(t.name)
+	} else if set.logs != "" {
 		o.Logs = filepath.Join(set.logs, t.name)
 	}
 	if set.verbose {
@@ -193,7 +212,11 @@ func (set settings) try(ctx context.Context, t trial) error {
 	if err != nil {
 		return err
 	}
-	_, _ = fmt.Fprintf(os.Stdout, "== %s: held, in %.0f s, and nothing is left on this machine\n", t.name, time.Since(began).Seconds())
+	left := ""
+	if set.leakCheck {
+		left = ", and nothing is left on this machine"
+	}
+	_, _ = fmt.Fprintf(os.Stdout, "== %s: held, in %.0f s%s\n", t.name, time.Since(began).Seconds(), left)
 	return nil
 }
 

@@ -56,7 +56,8 @@ func (b *Bed) Majority(ctx context.Context, last string, within time.Duration) e
 	if err := m.complete(ctx, b.Nodes); err != nil {
 		return err
 	}
-	if err := m.jobWaits(ctx, job); err != nil {
+	// The first nodes that are back may replace the pods of a slower one.
+	if err := m.jobRuns(ctx, b.Nodes); err != nil {
 		return err
 	}
 	if err := b.nodesOpen(ctx, last); err != nil {
@@ -120,11 +121,7 @@ func (s *space) deployOn(ctx context.Context, via, name, node string) error {
 		return err
 	}
 	d := deployment(name, map[string]string{"app": name}, 1)
-	d.Spec.Template.Spec.Affinity = &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{
-		PreferredDuringSchedulingIgnoredDuringExecution: []corev1.PreferredSchedulingTerm{{Weight: 100, Preference: corev1.NodeSelectorTerm{
-			MatchExpressions: []corev1.NodeSelectorRequirement{{Key: corev1.LabelHostname, Operator: corev1.NodeSelectorOpIn, Values: []string{node}}},
-		}}},
-	}}
+	d.Spec.Template.Spec.Affinity = preferNode(node)
 	if _, err := c.AppsV1().Deployments(s.name).Create(ctx, d, metav1.CreateOptions{}); err != nil && !exists(err) {
 		return fmt.Errorf("deploy %s on %s: %w", name, via, err)
 	}
@@ -142,7 +139,7 @@ func (s *space) job(ctx context.Context, via, name string, pods int32) error {
 	template.Spec.RestartPolicy = corev1.RestartPolicyOnFailure
 	_, err = c.BatchV1().Jobs(s.name).Create(ctx, &batchv1.Job{
 		ObjectMeta: metav1.ObjectMeta{Name: name},
-		Spec:       batchv1.JobSpec{Parallelism: &pods, Completions: &pods, Template: template},
+		Spec:       batchv1.JobSpec{Parallelism: &pods, Completions: &pods, BackoffLimit: new(int32(manyRetries)), Template: template},
 	}, metav1.CreateOptions{})
 	if err != nil && !exists(err) {
 		return fmt.Errorf("start job %s on %s: %w", name, via, err)
@@ -188,14 +185,7 @@ func (m *majority) lastRunsAll(ctx context.Context, crashed []string, began time
 	}
 	m.Printf("%s crashed at once: kubectl on %s answered after %s, they were not ready after %s, all %d Deployments complete after %s (promised: 10 s)",
 		strings.Join(crashed, ", "), m.last, seconds(served), seconds(marked), len(m.apps), seconds(time.Since(began)))
-	out, err := m.on(ctx, m.last, nil, "moot", "status")
-	if err != nil {
-		return err
-	}
-	if !strings.Contains(out, "most members were lost at once") {
-		return fmt.Errorf("moot status does not say what waits:\n%s", out)
-	}
-	return nil
+	return m.outside(m.last)(ctx)
 }
 
 // jobWaits is an error if a pod of the Job was deleted or replaced.
@@ -282,7 +272,14 @@ func (m *majority) running(ctx context.Context) (map[string]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		maps.Copy(all, uids(pods))
+		if app != "job" {
+			maps.Copy(all, uids(pods))
+			continue
+		}
+		// Run leases expire in a long pause, so these containers restart in place.
+		for _, p := range pods {
+			all[string(p.UID)] = p.Spec.NodeName
+		}
 	}
 	return all, nil
 }

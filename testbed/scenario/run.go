@@ -43,6 +43,11 @@ type Options struct {
 	// BPF compares the eBPF objects of the whole kernel before and after, too.
 	// Nothing else may load any in the meantime.
 	BPF bool
+	// NoLeakCheck does not look for what is left on the machine, so that other
+	// clusters can come and go meanwhile.
+	NoLeakCheck bool
+	// Only limits the run-once scenarios to the parts whose title contains it.
+	Only string
 }
 
 // Run makes a cluster, hands it to do, and takes it down. What is left of it
@@ -55,11 +60,12 @@ func Run(ctx context.Context, o Options, do func(context.Context, *Bed) error) (
 	if o.Progress == nil {
 		o.Progress = io.Discard
 	}
-	before, err := leak.Take()
-	if err != nil {
-		return err
+	var before, bpf leak.Snapshot
+	if !o.NoLeakCheck {
+		if before, err = leak.Take(); err != nil {
+			return err
+		}
 	}
-	var bpf leak.Snapshot
 	if o.BPF {
 		if bpf, err = leak.BPF(); err != nil {
 			return err
@@ -90,7 +96,10 @@ func Run(ctx context.Context, o Options, do func(context.Context, *Bed) error) (
 		if err != nil {
 			err = errors.Join(err, b.lastWords(o.Progress))
 		}
-		err = errors.Join(err, end(c, dir, before))
+		err = errors.Join(err, end(c, dir))
+		if !o.NoLeakCheck {
+			err = errors.Join(err, leftSince(before))
+		}
 		if o.BPF && err == nil {
 			err = b.sameBPF(context.WithoutCancel(ctx), bpf)
 		}
@@ -122,9 +131,8 @@ func guard(bin, dir string) (release func(), err error) {
 	}, ours.Close()
 }
 
-// end takes the cluster down, twice as down may be repeated, and looks for
-// what it left.
-func end(c *testbed.Cluster, dir string, before leak.Snapshot) error {
+// end takes the cluster down, twice as down may be repeated.
+func end(c *testbed.Cluster, dir string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
 	for range 2 {
@@ -132,9 +140,11 @@ func end(c *testbed.Cluster, dir string, before leak.Snapshot) error {
 			return fmt.Errorf("take the cluster down: %w", err)
 		}
 	}
-	if err := os.RemoveAll(dir); err != nil {
-		return err
-	}
+	return os.RemoveAll(dir)
+}
+
+// leftSince is an error if the machine has something that it did not have before.
+func leftSince(before leak.Snapshot) error {
 	after, err := leak.Take()
 	if err != nil {
 		return err

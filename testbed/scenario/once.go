@@ -1,0 +1,109 @@
+package scenario
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/mootkube/moot/testbed"
+)
+
+// Once tries the main promises for workloads that must not run twice, on three nodes
+// or more. It prints times and asserts none.
+func (b *Bed) Once(ctx context.Context) error {
+	if err := b.installCSI(ctx); err != nil {
+		return err
+	}
+	err := b.onceParts(ctx,
+		oncePart{"an invalid policy is rejected", (*onceBed).invalidPolicy},
+		oncePart{"a volume follows a deleted pod", (*onceBed).volumeFollows},
+		oncePart{"a partition moves pods to the primary side", (*onceBed).partition},
+		oncePart{"a killed daemon loses its pods", (*onceBed).killedDaemon},
+		oncePart{"a planned stop keeps pods", (*onceBed).plannedStop})
+	if err != nil {
+		return err
+	}
+	return b.removeCSI(ctx)
+}
+
+func (o *onceBed) invalidPolicy(ctx context.Context) error {
+	c, err := o.Client(o.Nodes[0])
+	if err != nil {
+		return err
+	}
+	err = workload{kind: kindDeployment, name: "invalid", policy: "twice"}.create(ctx, c, o.name, "invalid.log")
+	if err == nil {
+		return errors.New("it was accepted")
+	}
+	if said := strings.ReplaceAll(err.Error(), o.name, ""); !strings.Contains(said, "everywhere") || !strings.Contains(said, "once") {
+		return fmt.Errorf("the message does not list the valid values: %w", err)
+	}
+	o.Printf("  %s", err)
+	return nil
+}
+
+func (o *onceBed) volumeFollows(ctx context.Context) error {
+	node := o.Nodes[0]
+	return inTurn(ctx,
+		o.launch(workload{name: "db", prefers: node, class: csiClass}),
+		o.kubectlStep(node, "cordon", node), o.deletePod("db-0"),
+		o.runOn(o.Others(node), "db-0"), o.keptVolume("db-0"),
+		o.kubectlStep(node, "uncordon", node))
+}
+
+func (o *onceBed) partition(ctx context.Context) error {
+	leader, _, err := o.roles(ctx)
+	if err != nil {
+		return err
+	}
+	rest, ids := o.Others(leader), []string{"db-0", "job", "single"}
+	return inTurn(ctx,
+		o.launch(
+			workload{name: "db", prefers: leader, class: csiClass},
+			workload{kind: kindJob, name: "job", prefers: leader},
+			workload{kind: kindDeployment, name: "single", prefers: leader, policy: "once"},
+			workload{kind: kindDeployment, name: everywhere, prefers: leader}),
+		o.isolate(leader), o.moved(rest, ids...),
+		o.runOn(rest, everywhere), o.runOn([]string{leader}, everywhere),
+		o.component(rest...), o.outside(leader), o.tellsSide(rest[0]), o.tellsSide(leader),
+		o.reports("db-0 as stopped", func(s testbed.RunOnce) bool { return slices.Contains(s.Stopped, o.name+"/db-0") }, leader),
+		o.event(leader, "db-0", "Fenced", ""), o.event(rest[0], "db-0", "Replaced", ""),
+		o.heal, o.whole, o.runOn(rest, ids...), o.keptVolume("db-0"))
+}
+
+func (o *onceBed) killedDaemon(ctx context.Context) error {
+	_, node, err := o.roles(ctx)
+	if err != nil {
+		return err
+	}
+	return inTurn(ctx,
+		o.launch(
+			workload{name: "db", prefers: node, class: csiClass},
+			workload{name: "bare", prefers: node},
+			workload{kind: kindDeployment, name: everywhere, prefers: node}),
+		o.kill(node), o.moved(o.Others(node), "db-0", "bare-0"), o.runOn([]string{node}, everywhere),
+		o.start(node), o.whole, o.runOn(o.Others(node), "db-0", "bare-0"), o.keptVolume("db-0"))
+}
+
+// plannedStop stops the leader, which is the default tie-breaker.
+func (o *onceBed) plannedStop(ctx context.Context) error {
+	leader, _, err := o.roles(ctx)
+	if err != nil {
+		return err
+	}
+	return o.keepsPods(ctx,
+		o.stop(leader), elapse(pastReplacement),
+		o.reports("that it is primary", func(s testbed.RunOnce) bool { return s.Primary }, o.Others(leader)...),
+		o.start(leader), o.whole)
+}
+
+// keepsPods runs a pod on each node, which the steps must not disturb.
+func (o *onceBed) keepsPods(ctx context.Context, steps ...step) error {
+	sets, ids := o.onePerNode()
+	if err := o.launch(sets...)(ctx); err != nil {
+		return err
+	}
+	return o.undisturbed(ctx, ids, steps...)
+}

@@ -1,0 +1,60 @@
+package scenario
+
+import (
+	"context"
+	"fmt"
+
+	storagev1 "k8s.io/api/storage/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/kubernetes"
+)
+
+// scratchClass has local volumes that may start empty.
+const scratchClass = "scratch"
+
+func startEmpty() map[string]string {
+	return map[string]string{"moot.local/on-node-loss": "start-empty"}
+}
+
+func createScratchClass(ctx context.Context, c kubernetes.Interface) error {
+	local, err := c.StorageV1().StorageClasses().Get(ctx, localClass, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	_, err = c.StorageV1().StorageClasses().Create(ctx, &storagev1.StorageClass{
+		ObjectMeta:  metav1.ObjectMeta{Name: scratchClass, Annotations: startEmpty()},
+		Provisioner: local.Provisioner, VolumeBindingMode: local.VolumeBindingMode,
+	}, metav1.CreateOptions{})
+	if exists(err) {
+		return nil
+	}
+	return err
+}
+
+// localVolumes crashes a node whose disk holds the volumes of three pods.
+func (o *onceBed) localVolumes(ctx context.Context) error {
+	via, victim, err := o.roles(ctx)
+	if err != nil {
+		return err
+	}
+	rest, ids := o.Others(victim), []string{"waits-0", "by-claim-0", "by-class-0"}
+	err = inTurn(ctx,
+		o.call(via, "create a StorageClass", createScratchClass),
+		o.launch(
+			workload{name: "waits", prefers: victim, class: localClass},
+			workload{name: "by-claim", prefers: victim, class: localClass, claimAnnotations: startEmpty()},
+			workload{name: "by-class", prefers: victim, class: scratchClass}),
+		o.crash(victim), o.moved(rest, "by-claim-0", "by-class-0"),
+		o.event(via, "waits-0", "VolumeOnLostNode", "kubectl delete pvc"), o.stayDown("waits-0"),
+		o.kubectlStep(via, "-n", o.name, "delete", "pvc", "data-waits-0", "--timeout="+o.opts.Patience.String()),
+		o.runOn(rest, ids...), o.start(victim), o.whole, o.runOn(rest, ids...))
+	if err != nil {
+		return err
+	}
+	for _, id := range ids {
+		if r := o.log.latest(id, rest); r.Volume < o.faultAt {
+			return fmt.Errorf("%s has no new volume", r)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,103 @@
+package scenario
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	coordinationv1 "k8s.io/api/coordination/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/kubernetes"
+
+	"github.com/mootkube/moot/testbed/heartbeat"
+	"github.com/mootkube/moot/testbed/history"
+)
+
+// policyDelay is how long a changed annotation may take to reach running pods.
+const policyDelay = 10 * time.Second
+
+// annotations gives the namespace the policy once. It holds for older and newer
+// Deployments, but not for a StatefulSet that has its own.
+func (o *onceBed) annotations(ctx context.Context) error {
+	side, rest := o.Nodes[:2], o.Nodes[2:]
+	return inTurn(ctx,
+		o.launch(workload{kind: kindDeployment, name: "older", prefers: side[0]}),
+		o.kubectlStep(rest[0], "annotate", "namespace", o.name, policyAnnotation+"=once"), elapse(policyDelay),
+		o.launch(
+			workload{kind: kindDeployment, name: "newer", prefers: side[1]},
+			workload{name: everywhere, prefers: side[0], policy: "everywhere"}),
+		o.isolate(side...), o.moved(rest, "older", "newer", everywhere+"-0"), o.runOn(side, everywhere+"-0"),
+		o.heal, o.whole, o.runOn(o.Nodes, "older", "newer", everywhere+"-0"))
+}
+
+func (o *onceBed) cronJobAndLease(ctx context.Context) error {
+	side, rest := o.Nodes[:2], o.Nodes[2:]
+	return inTurn(ctx,
+		o.launch(workload{kind: kindCronJob, name: "cron"}),
+		o.createLease(side[0], "plain", nil), o.createLease(side[0], "limited", map[string]string{policyAnnotation: "once"}),
+		o.wholeAgain, o.isolate(side...), o.component(rest...), o.outside(side...), o.lasts(pastReplacement),
+		o.call(rest[0], "write the annotated Lease", o.writeLease("limited")),
+		o.call(side[0], "write a plain Lease", o.writeLease("plain")),
+		o.leaseRefused(side[0], "limited"), o.startsOnlyOn(rest),
+		o.heal, o.whole, o.call(side[0], "write the annotated Lease", o.writeLease("limited")))
+}
+
+// startsOnlyOn waits for the next start of a pod. None may start on other nodes.
+func (o *onceBed) startsOnlyOn(nodes []string) step {
+	return func(ctx context.Context) error {
+		since := heartbeat.Now()
+		err := o.await(ctx, "the next Job runs", []string{"cron"}, func(string) bool {
+			return slices.ContainsFunc(o.log.runs, func(r history.Run) bool { return r.Started > since })
+		})
+		if err != nil {
+			return err
+		}
+		return o.holds(ctx, 10*time.Second, "Jobs run on one side", func(context.Context) error {
+			err := o.log.read()
+			for _, r := range o.log.runs {
+				if r.Last > since && !slices.Contains(nodes, r.Node) {
+					return fmt.Errorf("found %s", r)
+				}
+			}
+			return err
+		})
+	}
+}
+
+func (o *onceBed) createLease(via, name string, annotations map[string]string) step {
+	return o.call(via, "create Lease "+name, func(ctx context.Context, c kubernetes.Interface) error {
+		lease := &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: name, Annotations: annotations}}
+		if _, err := c.CoordinationV1().Leases(o.name).Create(ctx, lease, metav1.CreateOptions{}); !exists(err) {
+			return err
+		}
+		return nil
+	})
+}
+
+func (o *onceBed) writeLease(name string) func(context.Context, kubernetes.Interface) error {
+	return func(ctx context.Context, c kubernetes.Interface) error {
+		patch := fmt.Appendf(nil, `{"spec":{"holderIdentity":"%d"}}`, heartbeat.Now())
+		_, err := c.CoordinationV1().Leases(o.name).Patch(ctx, name, types.MergePatchType, patch, metav1.PatchOptions{})
+		return err
+	}
+}
+
+func (o *onceBed) leaseRefused(via, name string) step {
+	return func(ctx context.Context) error {
+		c, err := o.connect(via, sendOnce)
+		if err != nil {
+			return err
+		}
+		switch err := o.writeLease(name)(ctx, c); {
+		case err == nil:
+			return fmt.Errorf("%s wrote Lease %s outside the primary component", via, name)
+		case missing(err):
+			return err
+		default:
+			o.Printf("  %s: %s", via, err)
+			return nil
+		}
+	}
+}

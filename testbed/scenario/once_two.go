@@ -1,0 +1,176 @@
+package scenario
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"os"
+	"sync"
+
+	"github.com/mootkube/moot/testbed"
+)
+
+// OnceTwo tries each tie-breaker on two nodes. It ends with the second one removed.
+func (b *Bed) OnceTwo(ctx context.Context) error {
+	w, err := b.newWitness(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { w.stop() }()
+	return b.onceParts(ctx,
+		oncePart{"the leader breaks the tie", (*onceBed).tieByLeader},
+		oncePart{"a planned stop keeps pods", (*onceBed).plannedStop},
+		oncePart{"a named node breaks the tie", (*onceBed).tieByNode},
+		oncePart{"with a witness either node may be lost", w.part((*onceBed).eitherLost)},
+		oncePart{"with a witness one side of a cut goes on", w.part((*onceBed).oneSideWins)},
+		oncePart{"a tie waits for an unreachable witness", w.part(func(o *onceBed, ctx context.Context) error { return o.witnessAway(ctx, w) })},
+		oncePart{"without a tie-breaker pods wait for moot remove", (*onceBed).tieByNobody})
+}
+
+// breakTiesBy restarts the daemons, one by one, with flags that choose a tie-breaker.
+func (o *onceBed) breakTiesBy(want string, flags ...string) step {
+	return func(ctx context.Context) error {
+		if m, err := o.Membership(ctx, o.Nodes[0]); err != nil || want == "witness" && m.RunOnce.TieBreaker == want {
+			return err
+		}
+		if err := o.UseDaemon(append([]string{"moot", "up"}, flags...)...); err != nil {
+			return err
+		}
+		for _, node := range o.Nodes {
+			if err := inTurn(ctx, o.stop(node), o.start(node), o.whole); err != nil {
+				return err
+			}
+		}
+		return o.tieBreakerIs(want)(ctx)
+	}
+}
+
+func (o *onceBed) tieBreakerIs(want string) step {
+	return o.reports("the tie-breaker "+want, func(s testbed.RunOnce) bool { return s.Primary && s.TieBreaker == want }, o.Nodes...)
+}
+
+// onlySurvivor checks that a node goes on without the other, and not the other way round.
+func (o *onceBed) onlySurvivor(ctx context.Context, winner, loser string) error {
+	sets, ids := o.onePerNode()
+	return inTurn(ctx,
+		o.tieBreakerIs("node:"+winner), o.launch(sets...),
+		o.isolate(loser), o.moved([]string{winner}, ids...), o.component(winner), o.outside(loser),
+		o.heal, o.whole, o.tieBreakerIs("node:"+winner),
+		o.crash(winner), o.outside(loser), o.stayDown(ids...),
+		o.start(winner), o.whole, o.runOn(o.Nodes, ids...))
+}
+
+func (o *onceBed) tieByLeader(ctx context.Context) error {
+	leader, follower, err := o.roles(ctx)
+	if err != nil {
+		return err
+	}
+	return o.onlySurvivor(ctx, leader, follower)
+}
+
+// tieByNode names the node that restarts last, and so does not lead.
+func (o *onceBed) tieByNode(ctx context.Context) error {
+	choice := "node:" + o.Nodes[1]
+	if err := o.breakTiesBy(choice, "--tie-breaker="+choice)(ctx); err != nil {
+		return err
+	}
+	return o.onlySurvivor(ctx, o.Nodes[1], o.Nodes[0])
+}
+
+func (o *onceBed) tieByNobody(ctx context.Context) error {
+	sets, ids := o.onePerNode()
+	last, lost := o.Nodes[0], o.Nodes[1]
+	return inTurn(ctx,
+		o.breakTiesBy("none", "--tie-breaker=none"), o.launch(sets...),
+		o.isolate(lost), o.outside(o.Nodes...), o.stayDown(ids...), o.heal, o.whole, o.runOn(o.Nodes, ids...),
+		o.crash(lost), o.outside(last), o.stayDown(ids...),
+		o.inject("remove", func(ctx context.Context, nodes ...string) error {
+			_, err := o.on(ctx, last, nil, append([]string{"moot", "remove"}, nodes...)...)
+			return err
+		}, lost),
+		o.moved([]string{last}, ids...), o.component(last))
+}
+
+func (o *onceBed) eitherLost(ctx context.Context) error {
+	leader, follower, err := o.roles(ctx)
+	if err != nil {
+		return err
+	}
+	sets, ids := o.onePerNode()
+	steps := []step{o.launch(sets...)}
+	for _, victim := range []string{follower, leader} {
+		steps = append(steps, o.crash(victim), o.moved(o.Others(victim), ids...), o.start(victim), o.whole, o.tieBreakerIs("witness"))
+	}
+	return inTurn(ctx, steps...)
+}
+
+func (o *onceBed) oneSideWins(ctx context.Context) error {
+	sets, ids := o.onePerNode()
+	if err := inTurn(ctx, o.launch(sets...), o.isolate(o.Nodes[0]), o.lasts(pastReplacement), o.moved(o.Nodes, ids...)); err != nil {
+		return err
+	}
+	winner := o.log.latest(ids[0], o.Nodes).Node
+	return inTurn(ctx,
+		o.runOn([]string{winner}, ids...), o.component(winner), o.outside(o.Others(winner)...),
+		o.heal, o.whole, o.runOn([]string{winner}, ids...), o.tieBreakerIs("witness"))
+}
+
+func (o *onceBed) witnessAway(ctx context.Context, w *witness) error {
+	sets, ids := o.onePerNode()
+	if err := o.launch(sets...)(ctx); err != nil {
+		return err
+	}
+	w.stop()
+	if err := inTurn(ctx, o.isolate(o.Nodes[0]), o.outside(o.Nodes...), o.stayDown(ids...)); err != nil {
+		return err
+	}
+	w.restart(ctx)
+	return inTurn(ctx, o.runOn(o.Nodes, ids...), o.heal, o.whole, o.runOn(o.Nodes, ids...))
+}
+
+// witness is moot witness on a machine of its own.
+type witness struct {
+	bed     *Bed
+	machine *testbed.Machine
+	token   string
+	stop    func() // returns when the process has ended
+}
+
+// newWitness starts a witness, which the caller stops.
+func (b *Bed) newWitness(ctx context.Context) (*witness, error) {
+	m, err := b.Machine(ctx, "witness")
+	if err != nil {
+		return nil, err
+	}
+	w := &witness{bed: b, machine: m, token: rand.Text()}
+	if err := os.WriteFile(b.Shared("witness.token"), []byte(w.token), 0o600); err != nil {
+		return nil, err
+	}
+	w.restart(ctx)
+	return w, nil
+}
+
+// restart starts the process of a witness that is stopped.
+func (w *witness) restart(ctx context.Context) {
+	ctx, cancel := context.WithCancel(ctx)
+	var process sync.WaitGroup
+	process.Go(func() {
+		var out bytes.Buffer
+		argv := []string{"moot", "witness", "--listen=:7445", "--data-dir", w.bed.Shared("witness"), "--token-file", w.bed.Shared("witness.token")}
+		code, err := w.machine.Exec(ctx, testbed.Command{Argv: argv, Stdout: &out, Stderr: &out})
+		if ctx.Err() == nil {
+			w.bed.Printf("the witness ended with status %d (%v): %s", code, err, &out)
+		}
+	})
+	w.stop = func() { cancel(); process.Wait() }
+}
+
+// part has the nodes use the witness before it tries something.
+func (w *witness) part(try func(*onceBed, context.Context) error) func(*onceBed, context.Context) error {
+	return func(o *onceBed, ctx context.Context) error {
+		if err := o.breakTiesBy("witness", "--witness", at(w.machine.Addr.String(), 7445), "--witness-token", w.token)(ctx); err != nil {
+			return err
+		}
+		return try(o, ctx)
+	}
+}

@@ -1,0 +1,149 @@
+package scenario
+
+import (
+	"context"
+	"fmt"
+
+	appsv1 "k8s.io/api/apps/v1"
+	batchv1 "k8s.io/api/batch/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/kubernetes"
+
+	"github.com/mootkube/moot/testbed"
+)
+
+const (
+	policyAnnotation = "moot.local/partition-policy"
+	// manyRetries keeps a Job from failing when faults end its containers.
+	manyRetries = 1000
+)
+
+type workloadKind int
+
+const (
+	kindStatefulSet workloadKind = iota
+	kindDeployment
+	kindJob
+	kindCronJob
+)
+
+// workload describes pods that log heartbeats. Their identity is the name of the pod in
+// a StatefulSet, of the Job in a CronJob, and otherwise of the workload.
+type workload struct {
+	kind    workloadKind
+	name    string
+	prefers string // a node; empty spreads the pods
+	policy  string // empty leaves the default
+
+	// These are for StatefulSets.
+	replicas         int32  // zero means one
+	class            string // of the volume at /data; empty means none
+	claimAnnotations map[string]string
+	containers       []corev1.Container // start before the one that logs
+}
+
+// identities lists those that run all the time.
+func (w workload) identities() (all []string) {
+	switch w.kind {
+	case kindStatefulSet:
+		for i := range max(1, w.replicas) {
+			all = append(all, fmt.Sprintf("%s-%d", w.name, i))
+		}
+	case kindDeployment, kindJob:
+		all = []string{w.name}
+	}
+	return all
+}
+
+func fieldEnv(name, field string) corev1.EnvVar {
+	return corev1.EnvVar{Name: name, ValueFrom: &corev1.EnvVarSource{FieldRef: &corev1.ObjectFieldSelector{FieldPath: field}}}
+}
+
+func (w workload) template(log string) corev1.PodTemplateSpec {
+	t := deployment(w.name, map[string]string{"app": w.name}, 1).Spec.Template
+	c := corev1.Container{
+		Name: "identity", Image: testbed.DemoImage, Args: []string{"identity", "/shared/" + log},
+		Env:          append(whoEnv(), fieldEnv("POD_UID", "metadata.uid")),
+		VolumeMounts: []corev1.VolumeMount{{Name: "shared", MountPath: "/shared"}},
+	}
+	switch w.kind {
+	case kindDeployment:
+		c.Env = append(c.Env, corev1.EnvVar{Name: "IDENTITY", Value: w.name})
+	case kindJob, kindCronJob:
+		c.Env = append(c.Env, fieldEnv("IDENTITY", "metadata.labels['"+batchv1.JobNameLabel+"']"))
+		t.Spec.RestartPolicy = corev1.RestartPolicyOnFailure
+	}
+	if w.kind == kindCronJob {
+		c.Args = append(c.Args, "5")
+	}
+	if w.class != "" {
+		c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: "data", MountPath: "/data"})
+	}
+	t.Spec.Containers = append(append([]corev1.Container{}, w.containers...), c)
+	t.Spec.Volumes = []corev1.Volume{{Name: "shared", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: testbed.SharedDir}}}}
+	if w.prefers != "" {
+		t.Spec.TopologySpreadConstraints, t.Spec.Affinity = nil, preferNode(w.prefers)
+	}
+	return t
+}
+
+// create creates the workload, whose pods write to a log in the shared directory.
+func (w workload) create(ctx context.Context, c kubernetes.Interface, namespace, log string) (err error) {
+	meta, opts, template := metav1.ObjectMeta{Name: w.name, Namespace: namespace}, metav1.CreateOptions{}, w.template(log)
+	if w.policy != "" {
+		meta.Annotations = map[string]string{policyAnnotation: w.policy}
+	}
+	selector := &metav1.LabelSelector{MatchLabels: template.Labels}
+	job := batchv1.JobSpec{BackoffLimit: new(int32(manyRetries)), Template: template}
+	switch w.kind {
+	case kindStatefulSet:
+		err = w.createSet(ctx, c, &appsv1.StatefulSet{ObjectMeta: meta, Spec: appsv1.StatefulSetSpec{
+			Replicas: new(max(1, w.replicas)), ServiceName: w.name, Selector: selector, Template: template,
+			PodManagementPolicy: appsv1.ParallelPodManagement,
+		}})
+	case kindDeployment:
+		spec := appsv1.DeploymentSpec{Selector: selector, Template: template}
+		_, err = c.AppsV1().Deployments(namespace).Create(ctx, &appsv1.Deployment{ObjectMeta: meta, Spec: spec}, opts)
+	case kindJob:
+		_, err = c.BatchV1().Jobs(namespace).Create(ctx, &batchv1.Job{ObjectMeta: meta, Spec: job}, opts)
+	case kindCronJob:
+		spec := batchv1.CronJobSpec{Schedule: "* * * * *", JobTemplate: batchv1.JobTemplateSpec{Spec: job}}
+		_, err = c.BatchV1().CronJobs(namespace).Create(ctx, &batchv1.CronJob{ObjectMeta: meta, Spec: spec}, opts)
+	}
+	if exists(err) {
+		return nil
+	}
+	return err
+}
+
+// createSet creates a StatefulSet with its volumes.
+func (w workload) createSet(ctx context.Context, c kubernetes.Interface, set *appsv1.StatefulSet) error {
+	if w.class == csiClass {
+		for _, pod := range w.identities() {
+			_, err := c.CoreV1().PersistentVolumes().Create(ctx, csiVolume(set.Namespace, "data-"+pod), metav1.CreateOptions{})
+			if err != nil && !exists(err) {
+				return err
+			}
+		}
+	}
+	if w.class != "" {
+		set.Spec.VolumeClaimTemplates = []corev1.PersistentVolumeClaim{{
+			ObjectMeta: metav1.ObjectMeta{Name: "data", Annotations: w.claimAnnotations},
+			Spec: corev1.PersistentVolumeClaimSpec{
+				StorageClassName: &w.class, AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce},
+				Resources: corev1.VolumeResourceRequirements{Requests: volumeSize()},
+			},
+		}}
+	}
+	_, err := c.AppsV1().StatefulSets(set.Namespace).Create(ctx, set, metav1.CreateOptions{})
+	return err
+}
+
+func preferNode(node string) *corev1.Affinity {
+	return &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{
+		PreferredDuringSchedulingIgnoredDuringExecution: []corev1.PreferredSchedulingTerm{{Weight: 100, Preference: corev1.NodeSelectorTerm{
+			MatchExpressions: []corev1.NodeSelectorRequirement{{Key: corev1.LabelHostname, Operator: corev1.NodeSelectorOpIn, Values: []string{node}}},
+		}}},
+	}}
+}
