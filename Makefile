@@ -27,7 +27,7 @@ ARCH ?= amd64 arm64
 
 ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime drop names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
 
-.PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-objects sim-hours compare conformance charts vm verify-kernels up down demo chaos scenarios \
+.PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
 
 help: ## print this
@@ -111,11 +111,14 @@ bench-services: ## connections through 1 to 30,000 Services, endpoints changed: 
 bench-nodeport: ## packets a second through a NodePort: eBPF, nftables, iptables (root)
 	$(GO) test ./ebpf -run '^$$' -bench NodePort -benchtime 9x
 
-sim: sim-model ## the model's check, then clusters of SIM nodes on a simulated network: times, traffic, memory
+sim: sim-model sim-once ## the model's check, then clusters of SIM nodes on a simulated network: times, traffic, memory
 	MOOT_SIM=$(SIM) $(GO) test -count=1 -timeout 3h -v -run 'TestScale$$' ./gossip/simulate
 
 sim-model: ## every state that 2 to 4 nodes reach by the protocol of terms (15 minutes, 3.5 GB of memory)
 	MOOT_MODEL=1 $(GO) test -count=1 -timeout 3h -v -run 'Long$$' ./gossip/simulate/model
+
+sim-once: ## every state that 2 to 4 nodes reach by the protocol of the primary component (1 minute, 2 GB of memory)
+	MOOT_MODEL=1 $(GO) test -count=1 -timeout 1h -v -run 'Long$$' ./gossip/simulate/once
 
 sim-objects: ## what OBJECTS objects of 1 KB (1000,10000 ...) cost a node of simulated clusters of SIM nodes
 	MOOT_SIM=$(SIM) MOOT_OBJECTS=$(OBJECTS) $(GO) test -count=1 -timeout 3h -v -run 'TestObjects$$' ./gossip/simulate

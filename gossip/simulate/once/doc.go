@@ -1,0 +1,30 @@
+// Package once checks the protocol of package primary. It explores every state that two to
+// four nodes, a witness and one identity can reach with a given number of faults.
+//
+// Votes, attempts and grants are decided by the real methods of primary.Record. The leader's
+// loop, the member and the fence are modelled. [Rule] lists what a check can leave out,
+// [Fault] what can go wrong, and [Property] what must hold.
+//
+// # Time
+//
+// There is no clock. One step, the timeout of a node, says that every lease that could start
+// from its answers so far has ended. A leader counts an absent node as expired if that has
+// happened since each present member last answered in a term that involved the node.
+//
+// A node that is paused during its timeout is overdue. Its pod is the documented exception,
+// until its fence acts or it takes a lease that all members have confirmed since.
+//
+// # Search
+//
+// [Check] visits the states breadth first in the calling goroutine, so a trace is the shortest.
+// It needs about 500 bytes for each state. Terms are an order rather than numbers, and a new one
+// may come anywhere after those that its members know. Repairs do not count as faults.
+//
+// # Limits
+//
+// Query, promise and revocation are one step for all members. Attempts and renewals reach each
+// member separately, late or never. A pod starts with its grant and dies at once. The network
+// has at most two sides. All nodes know the same registered members, none runs an older version,
+// and only machines that are off are removed. The model shows that progress is always possible,
+// not that it happens in time.
+package once

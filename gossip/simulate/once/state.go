@@ -1,0 +1,169 @@
+package once
+
+import (
+	"iter"
+	"math/bits"
+)
+
+const maxNodes = 4
+
+// set has a bit for each node.
+type set uint8
+
+func only(i int) set { return 1 << i }
+
+func (s set) has(i int) bool { return s&only(i) != 0 }
+
+func (s set) first() int { return bits.TrailingZeros8(uint8(s)) }
+
+func (s set) all() iter.Seq[int] {
+	return func(yield func(int) bool) {
+		for rest := s; rest != 0; rest &= rest - 1 {
+			if !yield(rest.first()) {
+				return
+			}
+		}
+	}
+}
+
+// term is even between steps, which leaves room for a new one anywhere. Zero is none.
+type term uint8
+
+// record stands for a primary.Record.
+type record struct {
+	content uint16 // index in model.contents
+	term    term
+	formed  bool
+}
+
+type status uint8
+
+const (
+	up status = iota
+	noDaemon
+	paused
+	frozen
+	off
+	removed
+)
+
+// phase is how far a term is, and the kind of its requests.
+type phase uint8
+
+const (
+	idle phase = iota
+	askingWitness
+	accepting
+	renewing
+)
+
+// stream is a member's connection with the leader of the term that it has promised.
+type stream struct {
+	attempt record
+	members set
+	request phase // on its way
+	granted bool  // by that request
+	leaving bool  // as promised
+	stale   uint8 // so many of the next requests carry no lease that is still valid
+}
+
+// leadership is what a leader has in memory, beside its own stream.
+type leadership struct {
+	phase   phase
+	seen    term // at the witness
+	waiting set  // for their answers
+	holders set  // by the last answers
+	parked  set  // by the promises
+}
+
+type node struct {
+	record   record
+	stream   stream
+	lead     leadership
+	promised term
+	status   status
+
+	leaving, left  bool
+	runs, disarmed bool
+
+	expiredFor set // these nodes have not answered since this one's timeout
+	overdue    bool
+}
+
+func (n *node) parks() bool { return n.runs && (n.disarmed || n.leaving) }
+
+func (n *node) stopDaemon() {
+	n.status, n.stream, n.lead, n.leaving, n.left = noDaemon, stream{}, leadership{}, false, false
+}
+
+func (n *node) powerOff() {
+	n.stopDaemon()
+	n.status, n.runs, n.disarmed, n.overdue = off, false, true, false
+}
+
+// disks counts the disks that each machine has lost. IDs derive from it.
+type disks struct {
+	nodes   [maxNodes]uint8
+	witness uint8
+}
+
+type state struct {
+	nodes       [maxNodes]node
+	witness     record
+	disks       disks
+	witnessDown bool
+	cutOff      set // from node 0
+	faults      uint8
+	disturbed   bool // a fence has killed a pod, although all stops were planned
+}
+
+func (s *state) where(test func(*node) bool) (found set) {
+	for i := range s.nodes {
+		if test(&s.nodes[i]) {
+			found |= only(i)
+		}
+	}
+	return found
+}
+
+func (s *state) registered() set { return s.where(func(n *node) bool { return n.status != removed }) }
+
+func (s *state) running() set { return s.where(func(n *node) bool { return n.runs }) }
+
+func (s *state) leaders() set { return s.where(func(n *node) bool { return n.lead.phase != idle }) }
+
+// reachable returns the daemons that answer on a node's side.
+func (s *state) reachable(i int) set {
+	side := s.cutOff
+	if !side.has(i) {
+		side = ^side
+	}
+	return side & s.where(func(n *node) bool { return n.status == up })
+}
+
+// connected returns the nodes that have a stream in the term that a node has promised.
+func (s *state) connected(i int) set {
+	return s.where(func(n *node) bool { return n.stream.members != 0 && n.promised == s.nodes[i].promised })
+}
+
+// served reports whether a node is in a term that can go on.
+func (s *state) served(i int) bool {
+	members := s.nodes[i].stream.members
+	return members&s.leaders() != 0 && s.connected(i)&s.reachable(i) == members
+}
+
+// renumber keeps only the order of the terms.
+func (s *state) renumber() {
+	terms := [4*maxNodes + 1]*term{&s.witness.term}
+	for i := range s.nodes {
+		n := &s.nodes[i]
+		terms[4*i+1], terms[4*i+2], terms[4*i+3], terms[4*i+4] = &n.promised, &n.record.term, &n.stream.attempt.term, &n.lead.seen
+	}
+	used := uint64(1)
+	for _, t := range terms {
+		used |= 1 << *t
+	}
+	for _, t := range terms {
+		*t = term(2 * bits.OnesCount64(used&(1<<*t-1)))
+	}
+}
