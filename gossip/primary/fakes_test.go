@@ -1,0 +1,95 @@
+package primary
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	testLease    = 10 * time.Second
+	testIdentity = "db-0"
+)
+
+// memoryFence guards one identity. Its pod starts with the grant and dies with the lease.
+type memoryFence struct {
+	clock   func() time.Duration
+	started func() // called without the lock
+
+	mu                 sync.Mutex
+	wants, runs, armed bool
+	deadline           time.Duration
+	kills              int
+}
+
+// with calls use under the lock, after an expired lease has had its effect.
+func (f *memoryFence) with(use func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.runs && f.armed && f.clock() >= f.deadline {
+		f.runs = false
+		f.kills++
+	}
+	use()
+}
+
+func (f *memoryFence) Report(r *Report) {
+	f.with(func() {
+		if r.Disarmed = !f.armed; f.runs {
+			r.Held = []string{testIdentity}
+		} else if f.wants {
+			r.Wanted = []string{testIdentity}
+		}
+	})
+}
+
+func (f *memoryFence) set(armed bool, deadline time.Duration, granted []string) error {
+	starts := slices.Contains(granted, testIdentity)
+	f.with(func() { f.armed, f.deadline, f.runs = armed, deadline, f.runs || starts })
+	if starts {
+		f.started()
+	}
+	return nil
+}
+
+func (f *memoryFence) Renew(start time.Duration, granted []string) error {
+	if f.clock() >= start+testLease {
+		return nil
+	}
+	return f.set(true, start+testLease, granted)
+}
+
+func (f *memoryFence) Disarm(granted []string) error { return f.set(false, 0, granted) }
+
+func (f *memoryFence) Revoke() error { return f.set(true, 0, nil) }
+
+type memoryWitness struct {
+	mu     sync.Mutex
+	id     string
+	record Record
+	err    error
+}
+
+func (w *memoryWitness) fail(err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.err = err
+}
+
+func (w *memoryWitness) Read(context.Context) (string, Record, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.id, w.record, w.err
+}
+
+func (w *memoryWitness) Replace(_ context.Context, id string, seen Term, next Record) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.err != nil || id != w.id || seen != w.record.Term {
+		return errors.New("witness refuses")
+	}
+	w.record = next
+	return nil
+}
