@@ -1,0 +1,76 @@
+package fence
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Cgroup is the directory of a pod's cgroup. One that is empty or gone has no processes.
+type Cgroup string
+
+// FindCgroup looks for the cgroup that the kubelet made for a pod, by either driver.
+func FindCgroup(uid string) Cgroup { return findCgroup("/sys/fs/cgroup", uid) }
+
+func findCgroup(root, uid string) (found Cgroup) {
+	if _, err := os.Stat(filepath.Join(root, "cgroup.controllers")); err != nil {
+		root += "/memory/" // v1; the kubelet requires this controller
+	}
+	plain, slice := "pod"+uid, "-pod"+strings.ReplaceAll(uid, "-", "_")+".slice"
+	_ = filepath.WalkDir(root, func(dir string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.IsDir() && (entry.Name() == plain || strings.HasSuffix(dir, slice)) {
+			found = Cgroup(dir)
+			return fs.SkipAll
+		}
+		return nil // other cgroups may vanish meanwhile
+	})
+	return found
+}
+
+// processes lists the cgroup and all below it. It may be populated without a known process: one
+// in another PID namespace has the number 0, and a list may be unreadable.
+func (c Cgroup) processes() (pids []int, populated bool) {
+	_ = filepath.WalkDir(string(c), func(dir string, entry fs.DirEntry, err error) error {
+		var list []byte
+		if err == nil && entry.IsDir() {
+			list, err = os.ReadFile(filepath.Join(dir, "cgroup.procs"))
+		}
+		populated = populated || err != nil && !meansEmpty(err)
+		for field := range strings.FieldsSeq(string(list)) {
+			populated = true
+			if pid, err := strconv.Atoi(field); err == nil && pid > 0 {
+				pids = append(pids, pid)
+			}
+		}
+		return nil
+	})
+	return pids, populated
+}
+
+// meansEmpty is true if a cgroup is gone, or is threaded, so that a parent lists its processes.
+func meansEmpty(err error) bool {
+	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) || errors.Is(err, unix.EOPNOTSUPP)
+}
+
+// Populated reports whether any process of the pod is left. If it cannot tell, it says yes.
+func (c Cgroup) Populated() bool {
+	_, populated := c.processes()
+	return populated
+}
+
+// Kill sends SIGKILL to all processes of the pod, and reports whether it was [Cgroup.Populated].
+func (c Cgroup) Kill() bool {
+	pids, populated := c.processes()
+	// cgroup v2 has this file since Linux 5.14. It also gets what is being forked.
+	if populated && os.WriteFile(filepath.Join(string(c), "cgroup.kill"), []byte("1"), 0) != nil {
+		for _, pid := range pids {
+			_ = unix.Kill(pid, unix.SIGKILL) // the next check finds what is left
+		}
+	}
+	return populated
+}

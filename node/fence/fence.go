@@ -1,0 +1,84 @@
+package fence
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+const checkEvery = 200 * time.Millisecond
+
+// fence decides what to kill and when to reset. Its functions are all that it does to a machine.
+type fence struct {
+	kill   func(Cgroup) (found bool)
+	feed   func(watchdog string) error
+	reboot func() error
+
+	state     State                    // the last one that could be read
+	surviving map[string]time.Duration // since when pods outlive SIGKILL, by UID
+}
+
+// check kills what must not run now.
+func (f *fence) check(s State, now time.Duration) error {
+	before := f.surviving
+	f.surviving = map[string]time.Duration{}
+	var stuck error
+	for _, pod := range s.Pods {
+		if !pod.Revoked && !s.Expired(now) || !f.kill(pod.Cgroup) {
+			continue
+		}
+		since, known := before[pod.UID]
+		if !known {
+			since = now
+		}
+		if f.surviving[pod.UID] = since; now-since >= resetAfter {
+			stuck = fmt.Errorf("pod %s cannot be killed; reboot this machine", pod.Identity)
+		}
+	}
+	switch {
+	case stuck != nil && s.Reset.enabled():
+		return errors.Join(stuck, f.reboot())
+	case s.Armed && len(s.Pods) > 0:
+		return errors.Join(stuck, f.feed(s.Reset.Device()))
+	}
+	return errors.Join(stuck, f.feed(""))
+}
+
+// step reads the state and acts on it. While it cannot be read, the last one applies. The fence
+// is done when no pod is listed, or when the file was deleted and the pods are gone.
+func (f *fence) step(dir string, now time.Duration) (done bool, err error) {
+	next, err := read(dir)
+	switch {
+	case err == nil:
+		f.state = next
+	case errors.Is(err, fs.ErrNotExist):
+		if !slices.ContainsFunc(f.state.Pods, func(p Pod) bool { return p.Cgroup.Populated() }) {
+			f.state, err = State{}, nil
+		}
+	}
+	return err == nil && len(f.state.Pods) == 0, errors.Join(err, f.check(f.state, now))
+}
+
+// run returns when the fence is done.
+func (f *fence) run(dir string) {
+	tick := time.NewTicker(checkEvery)
+	defer tick.Stop()
+	for told := Problem(dir); ; <-tick.C {
+		// The clock comes first, or a delay between the two would hide a renewal.
+		done, err := f.step(dir, Now())
+		problem := ""
+		if err != nil {
+			problem = err.Error()
+		}
+		if problem != told && os.WriteFile(filepath.Join(dir, problemFile), []byte(problem), 0o600) == nil {
+			told = problem
+		}
+		if done {
+			return
+		}
+	}
+}

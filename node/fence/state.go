@@ -1,0 +1,118 @@
+// Package fence kills the pods that must not run twice when their node's lease ends.
+//
+// The fence is a small process of its own, so it works when the daemon hangs or is gone. The
+// daemon writes a [State] to a directory that a reboot clears. The fence only reads it, so
+// neither ever waits for the other. It kills by cgroup and needs no container runtime. It ends
+// when no pod is listed. If the file is damaged or deleted, it keeps to what it read last.
+//
+// A fence outlives upgrades of the daemon: fields of State may be added, never changed.
+package fence
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/mootkube/moot/node/atomicfile"
+)
+
+// The files in the fence's directory.
+const (
+	stateFile   = "state.json"
+	lockFile    = "lock"    // held by the process
+	problemFile = "problem" // what keeps it from doing its job
+)
+
+var errDamaged = errors.New("the file is damaged")
+
+// Pod is a pod that the fence guards.
+type Pod struct {
+	UID      string `json:"uid"`
+	Identity string `json:"identity"` // namespace/name
+	Cgroup   Cgroup `json:"cgroup"`
+	// Revoked: its lease has ended. It is killed whatever the node's lease is by now.
+	Revoked bool `json:"revoked,omitempty"`
+}
+
+// State is what the daemon tells the fence.
+type State struct {
+	Boot     string        `json:"boot"` // the kernel's boot ID
+	Armed    bool          `json:"armed"`
+	Deadline time.Duration `json:"deadlineNs"` // by [Now]
+	Reset    Reset         `json:"reset"`
+	Pods     []Pod         `json:"pods"`
+}
+
+// Expired reports whether the node's lease has ended.
+func (s State) Expired(now time.Duration) bool { return s.Armed && now >= s.Deadline }
+
+// Now returns the time since boot. It cannot be set, and includes the time in suspend.
+func Now() time.Duration {
+	var t unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t); err != nil {
+		panic(fmt.Sprintf("read the boot clock: %v", err)) // every supported kernel has it
+	}
+	return time.Duration(t.Nano())
+}
+
+// Load returns the state that was saved since this boot, or an empty one. A damaged file counts
+// as an expired lease without pods, since other nodes may have replaced whatever still runs. The
+// next [Save] repairs it.
+func Load(dir string) (State, error) {
+	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	if err != nil {
+		return State{}, fmt.Errorf("read boot ID: %w", err)
+	}
+	boot := string(bytes.TrimSpace(id))
+	switch s, err := read(dir); {
+	case errors.Is(err, errDamaged), err == nil && s.Boot == "":
+		return State{Boot: boot, Armed: true}, nil
+	case errors.Is(err, fs.ErrNotExist), err == nil && s.Boot != boot:
+		return State{Boot: boot}, nil
+	default:
+		return s, err
+	}
+}
+
+func read(dir string) (s State, err error) {
+	path := filepath.Join(dir, stateFile)
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return State{}, fmt.Errorf("read the fence's state: %w", err)
+	}
+	if err := json.Unmarshal(data, &s); err != nil {
+		return State{}, fmt.Errorf("read %s: %w: %w", path, errDamaged, err)
+	}
+	return s, nil
+}
+
+// Save replaces the state. The fence acts on it within [checkEvery].
+func Save(dir string, s State) error {
+	data, err := json.Marshal(s)
+	if err == nil {
+		err = os.MkdirAll(dir, 0o700)
+	}
+	if err == nil {
+		err = atomicfile.Write(filepath.Join(dir, stateFile), data, 0o600)
+	}
+	if err != nil {
+		return fmt.Errorf("write the fence's state: %w", err)
+	}
+	return nil
+}
+
+// Problem says what keeps a running fence from doing its job, if anything.
+func Problem(dir string) string {
+	if !Running(dir) {
+		return ""
+	}
+	text, _ := os.ReadFile(filepath.Join(dir, problemFile)) // none
+	return string(text)
+}
