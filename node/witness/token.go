@@ -1,0 +1,56 @@
+package witness
+
+import (
+	"crypto/ed25519"
+	"crypto/hkdf"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"strings"
+	"unicode"
+)
+
+const minTokenLength = 20
+
+var errToken = errors.New("the witness and this node have different tokens")
+
+// CheckToken says what is wrong with a token.
+func CheckToken(token string) error {
+	if len(token) < minTokenLength || strings.ContainsFunc(token, unicode.IsSpace) {
+		return fmt.Errorf("the witness's token must be one word of at least %d characters", minTokenLength)
+	}
+	return nil
+}
+
+// tlsConfig is for both ends. Each derives the same key from the token and accepts only that,
+// so there is no certificate to distribute, and none that expires.
+func tlsConfig(token string) (*tls.Config, error) {
+	if err := CheckToken(token); err != nil {
+		return nil, err
+	}
+	seed, err := hkdf.Key(sha256.New, []byte(token), nil, "moot witness", ed25519.SeedSize)
+	if err != nil {
+		return nil, fmt.Errorf("derive key: %w", err)
+	}
+	key := ed25519.NewKeyFromSeed(seed)
+	public := key.Public().(ed25519.PublicKey)
+	cert, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
+	if err != nil {
+		return nil, fmt.Errorf("make certificate: %w", err)
+	}
+	return &tls.Config{
+		MinVersion:         tls.VersionTLS13,
+		Certificates:       []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}},
+		ClientAuth:         tls.RequireAnyClientCert,
+		InsecureSkipVerify: true, // VerifyConnection does it
+		VerifyConnection: func(s tls.ConnectionState) error {
+			if len(s.PeerCertificates) == 0 || !public.Equal(s.PeerCertificates[0].PublicKey) {
+				return errToken
+			}
+			return nil
+		},
+	}, nil
+}
