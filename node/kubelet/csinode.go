@@ -45,7 +45,10 @@ func keepCSINode(ctx context.Context, node string, client clientset.Interface) e
 	own := csiNode
 	ticker := time.NewTicker(csiNodePeriod)
 	defer ticker.Stop()
-	for {
+	for knowsNode := false; ; {
+		// It learns the Node's UID only by this call, which upstream makes on the kubelet's own.
+		// Without it, it takes the CSINode for another node's and deletes it.
+		knowsNode = knowsNode || own.InitializeCSINodeWithAnnotation() == nil
 		select {
 		case <-ctx.Done():
 			return nil

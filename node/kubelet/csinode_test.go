@@ -2,10 +2,12 @@ package kubelet
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	storagev1 "k8s.io/api/storage/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes/fake"
@@ -41,5 +43,22 @@ func TestCSINodeStaysThisNodes(t *testing.T) {
 	cancel()
 	if err := <-done; err != nil {
 		t.Error(err)
+	}
+}
+
+// The kubelet may have made the CSINode through a manager of its own.
+func TestDriversRegisterWithAnExistingCSINode(t *testing.T) {
+	owner := metav1.OwnerReference{Kind: "Node", Name: "n1", UID: "uid"}
+	client := fake.NewClientset(
+		&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n1", UID: owner.UID}},
+		&storagev1.CSINode{ObjectMeta: metav1.ObjectMeta{Name: "n1", OwnerReferences: []metav1.OwnerReference{owner}}})
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := errors.Join(keepCSINode(ctx, "n1", client), csiNode.InstallCSIDriver("disk.example", "n1", 0, nil)); err != nil {
+		t.Fatal(err)
+	}
+	got, err := client.StorageV1().CSINodes().Get(t.Context(), "n1", metav1.GetOptions{})
+	if err != nil || got.OwnerReferences[0].UID != owner.UID || len(got.Spec.Drivers) != 1 {
+		t.Errorf("%+v, %v", got, err)
 	}
 }
