@@ -1,0 +1,107 @@
+// Package partition says whether a pod may run on both sides of a network partition.
+//
+// The policy is that of the pod, of its workload, of its namespace, or the default of its kind of
+// workload. What a pod inherits is noted on it, so [Of] needs nothing but the pod. Only [Owners]
+// talks to the API.
+package partition
+
+import (
+	"cmp"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/validation/field"
+)
+
+// Policy is a partition policy. The empty one stands for none that was chosen.
+type Policy string
+
+// The policies.
+const (
+	Once       Policy = "once"       // only in the primary component
+	Everywhere Policy = "everywhere" // on each side
+)
+
+const (
+	// Annotation chooses the policy of a pod, a workload, a namespace or a Lease.
+	Annotation = "moot.local/partition-policy"
+	// Inherited is where the API server notes on a pod what its workload or namespace has chosen.
+	Inherited = "moot.local/inherited-partition-policy"
+
+	// OnNodeLoss, on a claim or a StorageClass, says what becomes of a volume that only a lost
+	// node can use: Wait or StartEmpty.
+	OnNodeLoss = "moot.local/on-node-loss"
+	Wait       = "wait"
+	StartEmpty = "start-empty"
+)
+
+// Validate checks the annotations that users set.
+func Validate(annotations map[string]string, path *field.Path) (invalid field.ErrorList) {
+	check := func(key string, valid ...string) {
+		if value, ok := annotations[key]; ok && !slices.Contains(valid, value) {
+			invalid = append(invalid, field.NotSupported(path.Key(key), value, valid))
+		}
+	}
+	check(Annotation, string(Once), string(Everywhere))
+	check(OnNodeLoss, Wait, StartEmpty)
+	return invalid
+}
+
+// Parse returns no policy for an invalid value, which only an older version can have stored.
+func Parse(value string) Policy {
+	if p := Policy(value); p == Once || p == Everywhere {
+		return p
+	}
+	return ""
+}
+
+// Annotated returns the policy in an object's own annotation.
+func Annotated(object metav1.Object) Policy { return Parse(object.GetAnnotations()[Annotation]) }
+
+// Chosen returns the policy that a user chose for a pod.
+func Chosen(pod metav1.Object) Policy {
+	return cmp.Or(Annotated(pod), Parse(pod.GetAnnotations()[Inherited]))
+}
+
+// Of returns the policy of a pod.
+func Of(pod *corev1.Pod) Policy { return OfMeta(pod, len(Claims(pod)) > 0) }
+
+// Claims returns the names of a pod's PersistentVolumeClaims.
+func Claims(pod *corev1.Pod) (names []string) {
+	for _, v := range pod.Spec.Volumes {
+		if v.PersistentVolumeClaim != nil {
+			names = append(names, v.PersistentVolumeClaim.ClaimName)
+		}
+	}
+	return names
+}
+
+// OfMeta is [Of] for a pod of any Go type.
+func OfMeta(pod metav1.Object, hasClaims bool) Policy {
+	if _, static := pod.GetAnnotations()[corev1.MirrorPodAnnotationKey]; static {
+		return Everywhere
+	}
+	if chosen := Chosen(pod); chosen != "" {
+		return chosen
+	}
+	owner := Owner(pod)
+	if owner == nil {
+		return Everywhere
+	}
+	group := schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind).Group
+	custom := !slices.Contains([]string{"", "apps", "batch"}, group)
+	if owner.Kind == "StatefulSet" || owner.Kind == "Job" || custom && hasClaims {
+		return Once
+	}
+	return Everywhere
+}
+
+// Owner returns an object's controller or, as not all operators mark one, its first owner.
+func Owner(object metav1.Object) *metav1.OwnerReference {
+	if owners := object.GetOwnerReferences(); len(owners) > 0 {
+		return cmp.Or(metav1.GetControllerOfNoCopy(object), &owners[0])
+	}
+	return nil
+}
