@@ -32,6 +32,10 @@ type Config struct {
 	ServingCert   string                         // certificate of the kubelet API
 	ServingKey    string
 
+	// Admit, if set, is asked before each sandbox and container. ProxyDir holds the socket for that.
+	Admit    Admit
+	ProxyDir string
+
 	ClusterDNS    []netip.Addr // nameservers of pods
 	ClusterDomain string
 	ResolvConf    string // resolver configuration of pods that use the host's

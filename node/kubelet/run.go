@@ -78,6 +78,13 @@ func (k *Kubelet) Run(ctx context.Context, ready func()) (err error) {
 	}()
 	// Without it, container metrics have no names of pods and containers.
 	*containerd.ArgContainerdEndpoint = k.cfg.RuntimeSocket
+	if k.cfg.Admit != nil {
+		stop, err := startCRIProxy(&k.cfg)
+		if err != nil {
+			return err
+		}
+		defer stop()
+	}
 	clients, err := newClients(k.server)
 	if err != nil {
 		return err

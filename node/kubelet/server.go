@@ -54,7 +54,8 @@ func setIdentity(s *options.KubeletServer, c *Config) {
 	s.RootDirectory = c.RootDir
 	s.PodLogsDir = c.PodLogsDir
 	s.CertDirectory = c.RootDir + "/pki"
-	s.ContainerRuntimeEndpoint = "unix://" + c.RuntimeSocket
+	s.ContainerRuntimeEndpoint = "unix://" + c.criSocket()
+	s.ImageServiceEndpoint = "unix://" + c.RuntimeSocket
 	s.ClusterDNS = addrStrings(c.ClusterDNS)
 	s.ClusterDomain = c.ClusterDomain
 	s.ResolverConfig = c.ResolvConf
