@@ -9,6 +9,7 @@
 //   - the pod network plugin, with CNI_COMMAND set.
 //   - moot-wireguard, by that name: the process that encrypts packets between nodes
 //     where the kernel cannot.
+//   - moot-fence, by that name: the process that stops pods when their run lease ends.
 //
 // The daemon carries it inside and unpacks it; nobody installs it by hand.
 package main

@@ -1,6 +1,6 @@
 // Package helper is what the container runtime executes several times for every pod:
 // containerd's shim and the pod network plugin, in one program. The same program encrypts
-// packets between nodes where the kernel cannot.
+// packets between nodes where the kernel cannot, and is the fence.
 //
 // That program is moot-shim, which make build packs into the daemon's. A daemon built
 // by go install carries none, so its own program does the same.
@@ -24,6 +24,7 @@ import (
 
 	"github.com/mootkube/moot/cmd/moot-shim/cni"
 	"github.com/mootkube/moot/cmd/moot-shim/wireguard"
+	"github.com/mootkube/moot/node/fence"
 )
 
 // shimName is the file name by which containerd starts the shim.
@@ -38,6 +39,8 @@ func Run() bool {
 		runShim()
 	case len(os.Args) == 2 && os.Args[0] == wireguard.Name:
 		os.Exit(wireguard.Main(os.Args[1]))
+	case len(os.Args) == 2 && os.Args[0] == fence.Name:
+		os.Exit(fence.Main(os.Args[1]))
 	case len(os.Args) == 1 && os.Getenv("CNI_COMMAND") != "":
 		// A few milliseconds of work: never worth a collection.
 		debug.SetGCPercent(-1)

@@ -1,0 +1,130 @@
+package once
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/mootkube/moot/node/fence"
+)
+
+// A leader's request to replace a pod may be under way for replaceWithin after the node has
+// returned. It fails if the pod has changed, so the node writes admittedAnnotation first.
+const (
+	replaceWithin      = time.Minute
+	admittedAnnotation = "moot.local/admitted-at"
+)
+
+var errGone = errors.New("the pod was deleted or replaced")
+
+// Admit returns nil when a sandbox or container of the pod may be created. It waits instead of
+// failing, since the kubelet would back off.
+func (p *Pods) Admit(ctx context.Context, namespace, name, uid string) error {
+	pod, err := p.lookUp(ctx, namespace, name, uid)
+	if err != nil || !isOnce(pod) {
+		return err
+	}
+	if err := p.adoptAll(); err != nil {
+		return err
+	}
+	for !p.cfg.Locks.mayRun(uid) {
+		if err := p.acquire(ctx, pod); err != nil {
+			return err
+		}
+		if now := p.cached(identityOf(pod), uid); now != nil && !isOnce(now) {
+			return nil
+		}
+	}
+	return fence.Ensure(ctx, p.cfg.Program, p.cfg.Locks.dir)
+}
+
+// lookUp finds a pod. The informer may be behind the kubelet's. Only pods that need a lock wait
+// for it, as their lock would be freed otherwise.
+func (p *Pods) lookUp(ctx context.Context, namespace, name, uid string) (*corev1.Pod, error) {
+	changed, cancel := p.changed.Add()
+	defer cancel()
+	for {
+		if pod := p.cached(namespace+"/"+name, uid); pod != nil {
+			return pod, nil
+		}
+		if pod, err := p.get(ctx, namespace, name, uid); err != nil || !isOnce(pod) {
+			return pod, err
+		}
+		select {
+		case <-changed:
+		case <-time.After(syncEvery):
+		}
+	}
+}
+
+// get reads the newest state of a pod.
+func (p *Pods) get(ctx context.Context, namespace, name, uid string) (*corev1.Pod, error) {
+	pod, err := p.cfg.Client.CoreV1().Pods(namespace).Get(ctx, name, metav1.GetOptions{})
+	if apierrors.IsNotFound(err) || err == nil && (string(pod.UID) != uid || pod.Spec.NodeName != p.cfg.Node) {
+		return nil, errGone
+	}
+	return pod, err
+}
+
+// acquire gets the pod's identity, or returns when the pod no longer needs it.
+func (p *Pods) acquire(ctx context.Context, pod *corev1.Pod) error {
+	lock := fence.Pod{UID: string(pod.UID), Identity: identityOf(pod), Cgroup: p.findCgroup(string(pod.UID))}
+	err := p.awaitGrant(ctx, pod, lock)
+	if err == nil && p.cfg.Locks.returnedWithin(replaceWithin) {
+		patch := fmt.Appendf(nil, `{"metadata":{"uid":%q,"annotations":{%q:%q}}}`, pod.UID, admittedAnnotation, time.Now().UTC().Format(time.RFC3339Nano))
+		_, err = p.cfg.Client.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, patch, metav1.PatchOptions{}, "status")
+	}
+	if err == nil {
+		// The primary side may have replaced the pod and taken its volumes while this node was away.
+		var now *corev1.Pod
+		if now, err = p.get(ctx, pod.Namespace, pod.Name, lock.UID); err == nil && (hasEnded(now) || now.DeletionTimestamp != nil) {
+			err = errGone
+		}
+	}
+	if err != nil && p.cfg.Locks.mayRun(lock.UID) {
+		err = errors.Join(err, p.cfg.Locks.release(lock.UID))
+	}
+	return err
+}
+
+func (p *Pods) awaitGrant(ctx context.Context, pod *corev1.Pod, lock fence.Pod) error {
+	locks := p.cfg.Locks
+	granted, cancel := locks.changed.Add()
+	defer cancel()
+	defer locks.want(lock)()
+	defer p.setWaiting(lock.Identity, false)
+	p.cfg.Component.Hurry()
+	tick := time.NewTicker(syncEvery)
+	defer tick.Stop()
+	for told := ""; ; {
+		side := p.cfg.Component.Status()
+		if !side.Enforced {
+			if err := locks.update(func(s *fence.State) { locks.grantLocked(s, []string{lock.Identity}) }); err != nil {
+				return err
+			}
+		}
+		switch now := p.cached(lock.Identity, lock.UID); {
+		case now == nil || now.DeletionTimestamp != nil:
+			return errGone
+		case !isOnce(now) || locks.mayRun(lock.UID):
+			return nil
+		}
+		select {
+		case <-granted:
+		case <-ctx.Done():
+			return fmt.Errorf("the pod must not run twice, and waits: %s", whyWaiting(side))
+		case <-tick.C:
+			p.setWaiting(lock.Identity, true)
+			if why := whyWaiting(side); why != told {
+				p.events.Eventf(pod, corev1.EventTypeWarning, "WaitsForPrimary", "The pod must not run twice, and waits: %s", why)
+				told = why
+			}
+		}
+	}
+}

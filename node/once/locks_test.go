@@ -1,0 +1,131 @@
+package once
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/mootkube/moot/gossip/primary"
+	"github.com/mootkube/moot/node/fence"
+)
+
+const lease = 10 * time.Second
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func openLocks(t *testing.T, dir string, now *time.Duration) *Locks {
+	t.Helper()
+	l, err := OpenLocks(dir, lease, fence.ResetOff)
+	must(t, err)
+	l.now = func() time.Duration { return *now }
+	return l
+}
+
+// cgroupWith is a directory that looks like a cgroup with these processes. No fence runs.
+func cgroupWith(t *testing.T, dir, pids string) fence.Cgroup {
+	t.Helper()
+	must(t, os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(pids), 0o600))
+	return fence.Cgroup(dir)
+}
+
+func report(l *Locks) (r primary.Report) {
+	l.Report(&r)
+	return r
+}
+
+// grant gives a pod its identity, with a lease that starts now.
+func grant(t *testing.T, l *Locks, pod fence.Pod) {
+	t.Helper()
+	defer l.want(pod)()
+	must(t, l.Renew(l.now(), []string{pod.Identity}))
+}
+
+func TestExpiredLeaseIsNotRenewed(t *testing.T) {
+	now, dir, cgroup := time.Hour, t.TempDir(), t.TempDir()
+	l, pod := openLocks(t, dir, &now), fence.Pod{UID: "a", Identity: "ns/db-0", Cgroup: cgroupWith(t, cgroup, "7")}
+	grant(t, l, pod)
+	if !l.mayRun("a") || !slices.Equal(l.AtRisk(), []string{pod.Identity}) {
+		t.Fatalf("after the grant: %+v", l.current())
+	}
+	now += lease
+	grant(t, l, pod)
+	saved, err := fence.Load(dir)
+	must(t, err)
+	if l.mayRun("a") || !saved.Pods[0].Revoked || len(report(l).Held) != 1 {
+		t.Fatalf("the processes of an expired lease have to die first, and hold the identity until then: %+v", saved)
+	}
+	cgroupWith(t, cgroup, "")
+	if held := report(l).Held; len(held) > 0 {
+		t.Fatalf("a dead pod holds %v", held)
+	}
+	if grant(t, l, pod); !l.mayRun("a") {
+		t.Error("the pod cannot start again")
+	}
+}
+
+func TestLateRenewalGrantsNothing(t *testing.T) {
+	now := time.Hour
+	l := openLocks(t, t.TempDir(), &now)
+	defer l.want(fence.Pod{UID: "a", Identity: "ns/db-0"})()
+	if must(t, l.Renew(now-lease, []string{"ns/db-0"})); l.mayRun("a") {
+		t.Error("the pod may run")
+	}
+}
+
+func TestOnePodOfANameRunsOnANode(t *testing.T) {
+	now := time.Hour
+	l := openLocks(t, t.TempDir(), &now)
+	first, second := fence.Pod{UID: "a", Identity: "ns/db-0"}, fence.Pod{UID: "b", Identity: "ns/db-0"}
+	grant(t, l, first)
+	if grant(t, l, second); l.mayRun("b") {
+		t.Fatal("both may run")
+	}
+	must(t, l.release("a"))
+	if grant(t, l, second); !l.mayRun("b") {
+		t.Error("the second may not run after the first")
+	}
+}
+
+func TestNextDaemonTakesOver(t *testing.T) {
+	for _, tt := range []struct {
+		name   string
+		parked bool
+		away   time.Duration
+		runs   bool
+	}{{"quick restart", false, lease / 2, true}, {"slow restart", false, lease, false}, {"planned stop", true, time.Hour, true}} {
+		now, dir := time.Hour, t.TempDir()
+		l := openLocks(t, dir, &now)
+		grant(t, l, fence.Pod{UID: "a", Identity: "ns/db-0"})
+		if tt.parked {
+			must(t, l.Disarm(nil))
+		}
+		now += tt.away
+		l = openLocks(t, dir, &now)
+		if must(t, l.Renew(now, nil)); l.mayRun("a") != tt.runs {
+			t.Errorf("%s: %+v", tt.name, l.current())
+		}
+	}
+}
+
+func TestReturnIsRemembered(t *testing.T) {
+	now := time.Hour
+	l := openLocks(t, t.TempDir(), &now)
+	for range 10 {
+		must(t, l.Renew(now, nil))
+		now += lease - time.Second
+	}
+	if l.returnedWithin(time.Minute) {
+		t.Error("a node with an unbroken lease has returned")
+	}
+	now += lease
+	if must(t, l.Renew(now, nil)); !l.returnedWithin(time.Minute) {
+		t.Error("a node whose lease had ended has not returned")
+	}
+}

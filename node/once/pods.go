@@ -1,0 +1,204 @@
+// Package once looks after this node's pods whose partition policy is "once".
+//
+// A pod's identity is its namespace and name. Before the kubelet creates a sandbox or a
+// container, [Pods.Admit] waits until the primary component has granted the identity and the
+// fence knows the pod. [Pods.Run] frees the identity when the pod's processes are gone. [Locks]
+// stand between these two, package primary and package fence.
+//
+// Pods.Run owns all goroutines.
+package once
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	coreinformers "k8s.io/client-go/informers/core/v1"
+	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/kubernetes/scheme"
+	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/tools/cache"
+	"k8s.io/client-go/tools/record"
+
+	"github.com/mootkube/moot/gossip/primary"
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/node/fence"
+	"github.com/mootkube/moot/sched/partition"
+)
+
+const syncEvery = time.Second
+
+// Component is what [Pods] needs of a [primary.Agent].
+type Component interface {
+	Status() primary.Status
+	Hurry()
+}
+
+// Config is what [Pods] needs.
+type Config struct {
+	Node      string
+	Client    kubernetes.Interface
+	Locks     *Locks
+	Component Component
+	Program   string // that runs as the fence
+	Log       *slog.Logger
+}
+
+// Pods keeps the locks in step with the node's pods.
+type Pods struct {
+	cfg        Config
+	informer   cache.SharedIndexInformer
+	changed    wake.All // the informer's pods
+	findCgroup func(uid string) fence.Cgroup
+	events     record.EventRecorder // set before the informer has a pod
+	stopped    map[string]bool      // UIDs for which an Event says so; belongs to Run
+
+	mu      sync.Mutex
+	seen    map[string]bool // UIDs that were checked for processes from before
+	waiting map[string]bool // identities
+	failure error           // of the last sync
+}
+
+// New starts nothing.
+func New(cfg Config) (*Pods, error) {
+	p := &Pods{cfg: cfg, findCgroup: fence.FindCgroup, seen: map[string]bool{}, waiting: map[string]bool{}}
+	p.informer = coreinformers.NewFilteredPodInformer(cfg.Client, "", 0, nil, func(o *metav1.ListOptions) {
+		o.FieldSelector = "spec.nodeName=" + cfg.Node
+	})
+	fire := func(any) { p.changed.Fire() }
+	_, err := p.informer.AddEventHandler(cache.ResourceEventHandlerFuncs{AddFunc: fire, DeleteFunc: fire, UpdateFunc: func(_, pod any) { fire(pod) }})
+	if err = errors.Join(err, p.informer.SetTransform(strip)); err != nil {
+		return nil, fmt.Errorf("watch this node's pods: %w", err)
+	}
+	return p, nil
+}
+
+// strip keeps of a pod who it is, its policy and its phase.
+func strip(obj any) (any, error) {
+	pod, ok := obj.(*corev1.Pod)
+	if !ok {
+		return obj, nil
+	}
+	return &corev1.Pod{
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID, ResourceVersion: pod.ResourceVersion, DeletionTimestamp: pod.DeletionTimestamp,
+			Annotations: map[string]string{partition.Annotation: string(partition.Of(pod))},
+		},
+		Status: corev1.PodStatus{Phase: pod.Status.Phase},
+	}, nil
+}
+
+func identityOf(pod *corev1.Pod) string { return pod.Namespace + "/" + pod.Name }
+
+func isOnce(pod *corev1.Pod) bool { return partition.Of(pod) == partition.Once }
+
+func hasEnded(pod *corev1.Pod) bool {
+	return pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed
+}
+
+// cached returns nil for a pod that the informer does not have.
+func (p *Pods) cached(identity, uid string) *corev1.Pod {
+	obj, _, _ := p.informer.GetStore().GetByKey(identity) // this store has no errors
+	if pod, ok := obj.(*corev1.Pod); ok && string(pod.UID) == uid {
+		return pod
+	}
+	return nil
+}
+
+// Run works until ctx ends. It calls ready when all running pods are under the fence.
+func (p *Pods) Run(ctx context.Context, ready func()) error {
+	events := record.NewBroadcaster(record.WithContext(ctx))
+	defer events.Shutdown()
+	events.StartRecordingToSink(&typedcorev1.EventSinkImpl{Interface: p.cfg.Client.CoreV1().Events("")})
+	p.events = events.NewRecorder(scheme.Scheme, corev1.EventSource{Component: "moot", Host: p.cfg.Node})
+	var group sync.WaitGroup
+	defer group.Wait()
+	group.Go(func() { p.informer.RunWithContext(ctx) })
+	changed, cancel := p.changed.Add()
+	defer cancel()
+	tick := time.NewTicker(syncEvery)
+	defer tick.Stop()
+	cache.WaitForCacheSync(ctx.Done(), p.informer.HasSynced)
+	for ctx.Err() == nil {
+		p.noteFailure(errors.Join(p.adoptAll(), p.sync(ctx)))
+		ready()
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-tick.C:
+		}
+	}
+	return nil
+}
+
+func (p *Pods) noteFailure(err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err != nil && p.failure == nil {
+		p.cfg.Log.Error("pods that must not run twice may be without a fence", "err", err)
+	}
+	p.failure = err
+}
+
+// adoptAll finds pods that ran before their policy became "once", or before an upgrade.
+func (p *Pods) adoptAll() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	current := map[string]bool{}
+	for _, obj := range p.informer.GetStore().List() {
+		pod := obj.(*corev1.Pod)
+		uid := string(pod.UID)
+		if current[uid] = isOnce(pod) && !hasEnded(pod); !current[uid] || p.seen[uid] {
+			continue
+		}
+		if cgroup := p.findCgroup(uid); cgroup.Populated() {
+			if err := p.cfg.Locks.adopt(fence.Pod{UID: uid, Identity: identityOf(pod), Cgroup: cgroup}); err != nil {
+				return err
+			}
+		}
+		p.seen[uid] = true
+	}
+	maps.DeleteFunc(p.seen, func(uid string, _ bool) bool { return !current[uid] })
+	return nil
+}
+
+// sync frees identities, reports stopped pods, and starts the fence again if it has died.
+func (p *Pods) sync(ctx context.Context) error {
+	var errs []error
+	told, guarded := p.stopped, false
+	p.stopped = map[string]bool{}
+	for _, lock := range p.cfg.Locks.current().Pods {
+		pod := p.cached(lock.Identity, lock.UID)
+		if p.stopped[lock.UID] = lock.Revoked; lock.Revoked && !told[lock.UID] {
+			p.reportStop(lock.Identity, pod)
+		}
+		over := pod == nil || hasEnded(pod)
+		if over && !lock.Cgroup.Populated() || pod != nil && !isOnce(pod) {
+			errs = append(errs, p.cfg.Locks.release(lock.UID))
+			p.cfg.Component.Hurry()
+		} else {
+			guarded = true
+		}
+	}
+	if guarded {
+		errs = append(errs, fence.Ensure(ctx, p.cfg.Program, p.cfg.Locks.dir))
+	}
+	return errors.Join(errs...)
+}
+
+func (p *Pods) reportStop(identity string, pod *corev1.Pod) {
+	why := "the daemon was away or had no contact with a leader"
+	if s := p.cfg.Component.Status(); !s.Primary {
+		why = s.Why
+	}
+	p.cfg.Log.Warn("pod stopped because this node's run lease ended", "pod", identity, "why", why)
+	if pod != nil {
+		p.events.Eventf(pod, corev1.EventTypeWarning, "Fenced", "Stopped because it must not run twice and the run lease of node %s ended: %s", p.cfg.Node, why)
+	}
+}

@@ -1,0 +1,72 @@
+package once
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/mootkube/moot/gossip/primary"
+	"github.com/mootkube/moot/node/fence"
+)
+
+// Status says which side this node is on, and what that means for its pods.
+type Status struct {
+	primary.Status
+	Running int       `json:"running"`           // pods that hold an identity
+	Stopped []string  `json:"stopped,omitempty"` // by the fence, as namespace/name
+	Waiting []Waiting `json:"waiting,omitempty"`
+}
+
+// Waiting is a pod that does not start yet.
+type Waiting struct {
+	Pod string `json:"pod"` // namespace/name
+	Why string `json:"why"`
+}
+
+// Status may be called at any time.
+func (p *Pods) Status() Status {
+	s := Status{Status: p.cfg.Component.Status()}
+	for _, lock := range p.cfg.Locks.current().Pods {
+		switch {
+		case lock.Cgroup == "":
+			s.Warnings = append(s.Warnings, "the fence cannot stop pod "+lock.Identity+", which has no cgroup: leave the kubelet's cgroups-per-qos on")
+		case lock.Revoked:
+			s.Stopped = append(s.Stopped, lock.Identity)
+		default:
+			s.Running++
+		}
+	}
+	if problem := fence.Problem(p.cfg.Locks.dir); problem != "" {
+		s.Warnings = append(s.Warnings, "fence: "+problem)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.failure != nil {
+		s.Warnings = append(s.Warnings, p.failure.Error())
+	}
+	for _, identity := range slices.Sorted(maps.Keys(p.waiting)) {
+		s.Waiting = append(s.Waiting, Waiting{Pod: identity, Why: whyWaiting(s.Status)})
+	}
+	return s
+}
+
+func (p *Pods) setWaiting(identity string, waits bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.waiting[identity] = true; !waits {
+		delete(p.waiting, identity)
+	}
+}
+
+func whyWaiting(s primary.Status) string {
+	const earlier = "an earlier pod of this name is still running"
+	switch {
+	case s.Enforced && !s.Primary:
+		return "its node is not on the primary side: " + s.Why
+	case len(s.Absent) > 0:
+		return "the run lease of " + strings.Join(s.Absent, ", ") + " has not ended yet"
+	case len(s.Parked) > 0:
+		return earlier + ", perhaps on " + strings.Join(s.Parked, ", ") + "; start the daemon there, or use moot remove if the machine is off for good"
+	}
+	return earlier
+}
