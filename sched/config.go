@@ -57,6 +57,10 @@ type Config struct {
 	// again. It is for this term alone: a channel has one reader.
 	Changed <-chan struct{}
 
+	// Component is nil while partition policies are not enforced. Pods that must not
+	// run twice are then left to upstream's eviction.
+	Component *Component
+
 	// When more than half of the members are lost at once, only pods that may
 	// run twice are replaced. The others wait until enough members are back or
 	// BrakeFor has passed. At once means within BrakeWindow, or half a second a

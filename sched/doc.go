@@ -31,11 +31,14 @@
 // All others upstream evicts, as it sees the Node not ready and taints it. To make
 // them wait, the leader gives the Node a taint of its own, and upstream's
 // eviction, which runs here beside the other controllers, does not see that the
-// Node is not ready for as long as it has that taint. A pod of a StatefulSet that
-// is evicted stays, terminating, until its node is back or removed.
+// Node is not ready for as long as it has that taint.
+//
+// Pods that must not run twice (package partition) are the leader's alone: it replaces them
+// when the primary component says that their node is fenced (once.go), and then looks after
+// their volumes (volumes.go).
 //
 // Pods wait when more than half of the members that were there until a moment ago
-// are lost: a Job must not run twice because a link was cut. They wait until
+// are lost: it may be a link that failed. They wait until
 // enough members are back, or for Config.BrakeFor. Members given up before do not
 // count, so that crashes one after the other are each acted upon, down to the last
 // node; and of two nodes, one is not more than half. Perhaps dead is a member not

@@ -9,33 +9,59 @@ import (
 	"k8s.io/client-go/informers"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/kubernetes/cmd/kube-controller-manager/names"
+	"k8s.io/kubernetes/pkg/controller"
 	"k8s.io/kubernetes/pkg/controller/tainteviction"
 )
 
 // evictor is upstream's controller that deletes the pods of nodes with NoExecute
 // taints. It runs beside the others because it is to see the Nodes in its own
 // way: one whose pods are to wait has, for it, no taint that says the node is
-// not ready. When the wait ends it sees the taint appear and does the rest.
+// not ready. When the wait ends it sees the taint appear and does the rest. Pods
+// that must not run twice tolerate these taints, for it: the keeper replaces them.
 type evictor struct {
-	nodes      informers.SharedInformerFactory
+	factory    informers.SharedInformerFactory
 	controller *tainteviction.Controller
 }
 
-// newEvictor makes an evictor that shares the pods with the view.
-func newEvictor(ctx context.Context, client kubernetes.Interface, v *view) (*evictor, error) {
-	factory := informers.NewSharedInformerFactoryWithOptions(client, 0, informers.WithTransform(spareAway))
-	controller, err := tainteviction.New(ctx, client, v.factory.Core().V1().Pods(), factory.Core().V1().Nodes(), names.TaintEvictionController)
+// newEvictor makes an evictor. Enforced says whether partition policies are.
+func newEvictor(ctx context.Context, client kubernetes.Interface, enforced bool) (*evictor, error) {
+	factory := informers.NewSharedInformerFactoryWithOptions(client, 0, informers.WithTransform(func(obj any) (any, error) {
+		if _, isPod := obj.(*corev1.Pod); !isPod {
+			return spareAway(obj)
+		}
+		pod, err := strip(obj)
+		if enforced && err == nil {
+			spareOnce(pod.(*corev1.Pod))
+		}
+		return pod, err
+	}))
+	pods := factory.Core().V1().Pods()
+	if err := controller.AddPodNodeNameIndexer(pods.Informer()); err != nil {
+		return nil, fmt.Errorf("index pods by node: %w", err)
+	}
+	evicting, err := tainteviction.New(ctx, client, pods, factory.Core().V1().Nodes(), names.TaintEvictionController)
 	if err != nil {
 		return nil, fmt.Errorf("make controller of evictions: %w", err)
 	}
-	return &evictor{nodes: factory, controller: controller}, nil
+	return &evictor{factory: factory, controller: evicting}, nil
 }
 
 // run evicts until ctx ends.
 func (e *evictor) run(ctx context.Context) {
-	e.nodes.Start(ctx.Done())
-	defer e.nodes.Shutdown()
+	e.factory.Start(ctx.Done())
+	defer e.factory.Shutdown()
 	e.controller.Run(ctx)
+}
+
+// spareOnce has a pod that must not run twice tolerate the loss of its node for ever. Of the
+// tolerations that match a taint, the first counts.
+func spareOnce(pod *corev1.Pod) {
+	if isOnce(pod) {
+		pod.Spec.Tolerations = slices.Concat([]corev1.Toleration{
+			{Key: corev1.TaintNodeUnreachable, Operator: corev1.TolerationOpExists},
+			{Key: corev1.TaintNodeNotReady, Operator: corev1.TolerationOpExists},
+		}, pod.Spec.Tolerations)
+	}
 }
 
 // spareAway leaves of a Node its taints, but for those that would evict pods which are to

@@ -69,6 +69,8 @@ type Report struct {
 	Held  []string     `json:"held,omitempty"`  // nodes lost with most others: see NodeReport.Waiting
 	Until time.Time    `json:"until,omitzero"`  // when the first of them need not be waited for any more
 	Nodes []NodeReport `json:"nodes,omitempty"` // in order of name
+	// Volumes has a line for each pod that waits for a volume on a lost node.
+	Volumes []string `json:"volumes,omitempty"`
 }
 
 // NodeReport is what a term does about one node.
@@ -85,5 +87,8 @@ type NodeReport struct {
 	Waiting    int       `json:"waiting,omitempty"`
 	Why        string    `json:"why,omitempty"`
 	WaitsUntil time.Time `json:"waitsUntil,omitzero"`
-	Error      string    `json:"error,omitempty"` // the last thing tried that failed
+	// WaitingOnce counts its pods that must not run twice and stay, because of WhyOnce.
+	WaitingOnce int    `json:"waitingOnce,omitempty"`
+	WhyOnce     string `json:"whyOnce,omitempty"`
+	Error       string `json:"error,omitempty"` // the last thing tried that failed
 }

@@ -42,6 +42,8 @@ type judgement struct {
 	why string
 	// until is when the judgement changes if nothing else does; zero: never.
 	until time.Time
+	// once is added by [judgeOnce].
+	once onceJudgement
 }
 
 // judge decides about every member. Released says which nodes all pods were

@@ -3,9 +3,7 @@ package sched
 import (
 	"context"
 	"log/slog"
-	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -50,7 +48,13 @@ type keeper struct {
 	since       map[string]NodeReport // verdicts by name, and since when
 	kubeletDown map[string]time.Time  // by name, since when
 	starting    map[string]startup    // by name
-	told        map[types.UID]bool    // pods of which an Event says that they wait
+	fencedSince map[string]time.Time  // by name, of members that live
+	primary     bool                  // partition policies are enforced, and this side is primary
+	// told has the warnings of this look, and toldBefore those of the last.
+	told, toldBefore map[warning]bool
+	// stranded says of each such claim whether the pod's controller would make it again.
+	stranded      map[strandedClaim]bool
+	strandedLines []string // for the report of this look
 	// leftovers are, by name, the objects of members that have left, and since
 	// when they were seen as such.
 	leftovers map[string]map[types.UID]time.Time
@@ -72,10 +76,14 @@ func (t *term) keepNodes(ctx context.Context, client kubernetes.Interface, chang
 	if k.view, err = newView(client, k.poke); err != nil {
 		return err
 	}
+	policies, err := t.newPolicies(client, k.view)
+	if err != nil {
+		return err
+	}
 	var running sync.WaitGroup
 	defer running.Wait()
 	if taken.evicts {
-		evictor, err := newEvictor(ctx, client, k.view)
+		evictor, err := newEvictor(ctx, client, t.cfg.Component != nil)
 		if err != nil {
 			return err
 		}
@@ -83,6 +91,7 @@ func (t *term) keepNodes(ctx context.Context, client kubernetes.Interface, chang
 	}
 	events.StartRecordingToSink(&typedcorev1.EventSinkImpl{Interface: client.CoreV1().Events("")})
 	running.Go(func() { k.view.run(ctx) })
+	running.Go(func() { policies.run(ctx) })
 	return k.run(ctx, changed)
 }
 
@@ -90,7 +99,7 @@ func newKeeper(cfg *Config, client kubernetes.Interface, kubeletGrace time.Durat
 	k := &keeper{
 		cfg: cfg, log: cfg.Log, client: client, wake: make(chan struct{}, 1), events: events, kubeletGrace: kubeletGrace,
 		pace:  rate.NewLimiter(replacesPerSecond, replacesAtOnce),
-		since: map[string]NodeReport{}, kubeletDown: map[string]time.Time{}, starting: map[string]startup{}, leftovers: map[string]map[types.UID]time.Time{}, told: map[types.UID]bool{},
+		since: map[string]NodeReport{}, kubeletDown: map[string]time.Time{}, starting: map[string]startup{}, leftovers: map[string]map[types.UID]time.Time{},
 		report: Report{Term: cfg.Term, Since: time.Now()},
 	}
 	k.work = newWork(k.poke)
@@ -148,17 +157,20 @@ func (k *keeper) look(ctx context.Context, now time.Time) time.Duration {
 		}
 	}
 	k.work.begin(now)
+	k.told, k.toldBefore, k.strandedLines = map[warning]bool{}, k.told, nil
+	k.addSide(now, judged)
 	for _, m := range members {
 		k.tend(ctx, now, m, judged[m.Name], nodes[m.Name])
 	}
 	lost := map[string]lostPods{}
 	var replace []lostPod
 	for name, j := range judged {
-		if j.lost && nodes[name] != nil {
+		if (j.lost || !j.once.lost.IsZero()) && nodes[name] != nil {
 			lost[name] = sortLost(k.view.podsOf(byNode, name), j)
-			replace = append(replace, lost[name].replace...)
+			replace = append(replace, k.markOutOfService(ctx, now, nodes[name], j, lost[name].replace)...)
 		}
 	}
+	k.tendVolumes(ctx, judged)
 	dates := []time.Time{k.replace(ctx, now, replace, judged)}
 	for _, j := range judged {
 		dates = append(dates, j.until)
@@ -226,6 +238,9 @@ func (k *keeper) tend(ctx context.Context, now time.Time, m NodeHealth, j judgem
 		return
 	}
 	k.markNode(ctx, now, m, j, node)
+	if j.verdict == VerdictKeep && !j.once.fenced {
+		k.returnToService(ctx, node)
+	}
 	if !j.lost && j.verdict != VerdictAbandon && m.Name != k.cfg.Node {
 		k.renewLease(ctx, node)
 	}
@@ -289,63 +304,4 @@ func (k *keeper) awaitStart(now time.Time, node *corev1.Node) bool {
 	s.seen = now
 	k.starting[node.Name] = s
 	return now.Sub(s.since) < k.cfg.StartupGrace
-}
-
-// tell logs, reports and records as Events what changed.
-func (k *keeper) tell(now time.Time, members []NodeHealth, judged map[string]judgement, lost map[string]lostPods) {
-	report := Report{Term: k.report.Term, Since: k.report.Since}
-	report.Held, report.Until = held(judged)
-	if len(report.Held) > 0 && !slices.Equal(report.Held, k.report.Held) {
-		k.log.Warn("most nodes were lost at once: pods that may run twice are replaced, the others wait for their nodes",
-			"nodes", report.Held, "until", report.Until.Format(time.DateTime))
-	}
-	failed := k.work.failures()
-	for _, m := range members {
-		j, pods := judged[m.Name], lost[m.Name]
-		line, known := k.since[m.Name]
-		if !known || line.Verdict != j.verdict {
-			if known || j.verdict != VerdictKeep {
-				k.log.Info("judged node", "node", m.Name, "state", string(m.State), "verdict", string(j.verdict), "before", string(line.Verdict))
-			}
-			line = NodeReport{Name: m.Name, Verdict: j.verdict, Since: now}
-		}
-		line.Unready, line.Error = len(k.view.podsOf(bySilenced, m.Name)), failed[m.Name]
-		line.Replacing, line.Waiting, line.Why, line.WaitsUntil = len(pods.replace), len(pods.waiting), "", time.Time{}
-		if len(pods.waiting) > 0 {
-			line.Why, line.WaitsUntil = j.why, j.until
-		}
-		k.since[m.Name] = line
-		report.Nodes = append(report.Nodes, line)
-	}
-	slices.SortFunc(report.Nodes, func(a, b NodeReport) int { return strings.Compare(a.Name, b.Name) })
-	if len(k.since) > len(members) { // forgotten ones
-		for name := range k.since {
-			if _, ok := judged[name]; !ok {
-				delete(k.since, name)
-				delete(k.leftovers, name)
-				delete(k.starting, name)
-			}
-		}
-	}
-	k.recordWaits(now, judged, lost)
-	if k.cfg.Report != nil && !reflect.DeepEqual(report, k.report) {
-		k.cfg.Report(report)
-	}
-	k.report = report
-}
-
-// recordWaits says once, in an Event of each pod, that it waits and why.
-func (k *keeper) recordWaits(now time.Time, judged map[string]judgement, lost map[string]lostPods) {
-	before := k.told
-	k.told = map[types.UID]bool{}
-	for name, pods := range lost {
-		j := judged[name]
-		for _, pod := range pods.waiting {
-			if !before[pod.UID] {
-				k.events.Eventf(pod, corev1.EventTypeWarning, "WaitsForNode",
-					"Node %s is lost. The pod waits for it, and is replaced after %s at the latest: %s.", name, j.until.Sub(now).Round(time.Second), j.why)
-			}
-			k.told[pod.UID] = true
-		}
-	}
 }

@@ -170,6 +170,10 @@ func taintNode(node *corev1.Node, away bool) []byte {
 	if away {
 		taints = append(taints, corev1.Taint{Key: taintAway, Effect: corev1.TaintEffectNoSchedule})
 	}
+	return setTaints(node, taints)
+}
+
+func setTaints(node *corev1.Node, taints []corev1.Taint) []byte {
 	return patch{Metadata: metaOf(node), Spec: &patchSpec{Taints: taints}}.encode()
 }
 

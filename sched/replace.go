@@ -13,6 +13,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/klog/v2"
 	v1helper "k8s.io/kubernetes/pkg/apis/core/v1/helper"
+
+	"github.com/mootkube/moot/sched/partition"
 )
 
 // Replacements start at this rate for each node that is left, the first of them
@@ -30,19 +32,29 @@ type lostPod struct {
 	// rank is how many pods of the same owner run, or are to be replaced, before
 	// this one.
 	rank int
+	// fenced: it must not run twice, and has surely stopped.
+	fenced bool
 }
 
-// mayRunTwice reports whether the pod can be replaced before it is known to have
-// stopped: its owner promises a number of pods, not that there are no more.
-func mayRunTwice(pod *corev1.Pod) bool {
+// isReplica reports whether the pod's owner replaces it as soon as it is terminating.
+func isReplica(pod *corev1.Pod) bool {
 	owner := metav1.GetControllerOfNoCopy(pod)
 	return owner != nil && (owner.Kind == "ReplicaSet" || owner.Kind == "ReplicationController")
 }
 
-// isOver reports whether there is nothing of the pod to be replaced.
-func isOver(pod *corev1.Pod) bool {
-	return pod.DeletionTimestamp != nil || pod.Status.Phase == corev1.PodFailed || pod.Status.Phase == corev1.PodSucceeded
+// mayRunTwice reports whether the pod can be replaced before it is known to have
+// stopped: its owner promises a number of pods, not that there are no more, or
+// users have said so.
+func mayRunTwice(pod *corev1.Pod) bool {
+	return isReplica(pod) || partition.Chosen(pod) == partition.Everywhere && partition.Owner(pod) != nil
 }
+
+func hasEnded(pod *corev1.Pod) bool {
+	return pod.Status.Phase == corev1.PodFailed || pod.Status.Phase == corev1.PodSucceeded
+}
+
+// isOver reports whether the pod has ended or is to end.
+func isOver(pod *corev1.Pod) bool { return pod.DeletionTimestamp != nil || hasEnded(pod) }
 
 // tolerates says for how long the pod stays on a node that cannot be reached, as
 // upstream's eviction counts it.
@@ -62,15 +74,30 @@ func tolerates(pod *corev1.Pod) (d time.Duration, forever bool) {
 type lostPods struct {
 	replace []lostPod
 	waiting []*corev1.Pod
+	// waitingOnce must not run twice, and may still be running.
+	waitingOnce []*corev1.Pod
 }
 
 // sortLost decides about the pods of a lost node. Those that upstream evicts are
-// in neither list.
+// in no list.
 func sortLost(pods []*corev1.Pod, j judgement) (lost lostPods) {
 	for _, pod := range pods {
 		d, forever := tolerates(pod)
+		once := j.once.enforced && isOnce(pod)
+		if pod.DeletionTimestamp != nil {
+			if !once && (isReplica(pod) || !mayRunTwice(pod)) {
+				continue
+			}
+			d = 0 // its owner or its volumes wait until it is gone
+		} else if hasEnded(pod) || forever {
+			continue
+		}
 		switch {
-		case isOver(pod) || forever:
+		case once && !j.once.lost.IsZero():
+			lost.replace = append(lost.replace, lostPod{Pod: pod, due: j.once.lost.Add(d), fenced: true})
+		case !j.lost:
+		case once:
+			lost.waitingOnce = append(lost.waitingOnce, pod)
 		case !j.silent.IsZero() && mayRunTwice(pod):
 			lost.replace = append(lost.replace, lostPod{Pod: pod, due: j.silent.Add(d)})
 		case j.why != "":
@@ -88,7 +115,10 @@ func urgentFirst(pods []lostPod, running func(owner types.UID) int) {
 	})
 	next := map[types.UID]int{}
 	for i := range pods {
-		owner := metav1.GetControllerOfNoCopy(pods[i]).UID
+		owner := pods[i].UID
+		if ref := partition.Owner(pods[i]); ref != nil {
+			owner = ref.UID
+		}
 		if _, known := next[owner]; !known {
 			next[owner] = running(owner)
 		}
@@ -126,24 +156,53 @@ func (k *keeper) replace(ctx context.Context, now time.Time, pods []lostPod, jud
 		return running
 	})
 	for _, pod := range due {
-		k.replacePod(ctx, pod.Pod)
+		k.replacePod(ctx, pod)
 	}
 	return next
 }
 
-func (k *keeper) replacePod(ctx context.Context, pod *corev1.Pod) {
+func (k *keeper) replacePod(ctx context.Context, pod lostPod) {
+	node := pod.Spec.NodeName
+	why := "node " + node + " is lost"
+	if !pod.fenced && isReplica(pod.Pod) {
+		k.deletePod(ctx, pod.Pod, why)
+		return
+	}
 	what, about := "replace pod", pod.Namespace+"/"+pod.Name
 	k.work.do(ctx, job{
-		key: what + " " + about, node: pod.Spec.NodeName, version: string(pod.UID), pool: k.work.pods, pace: k.pace,
-		run: func(ctx context.Context) error {
-			err := k.client.CoreV1().Pods(pod.Namespace).Delete(ctx, pod.Name, metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &pod.UID}})
+		key: what + " " + about, node: node, version: string(pod.UID), pool: k.work.pods, pace: k.pace,
+		run: func(ctx context.Context) (err error) {
+			if pod.fenced {
+				// A node that returns after this writes to the pod before it starts it, so that
+				// either it or endPod fails.
+				err = k.confirmFenced(ctx, node)
+				why += ", and its fence has stopped the pod"
+			}
 			if err == nil {
-				k.events.Eventf(pod, corev1.EventTypeNormal, "Replaced", "Deleted to be replaced: node %s is lost.", pod.Spec.NodeName)
+				err = k.endPod(ctx, pod.Pod, "NodeLost", "Its node is lost.")
 			}
-			if apierrors.IsNotFound(err) {
-				return nil
-			}
-			return k.said(what, about, err)
+			return k.saidReplaced(pod.Pod, why, err)
 		},
 	})
+}
+
+// deletePod queues the deletion of a pod whose owner need not wait until it is gone.
+func (k *keeper) deletePod(ctx context.Context, pod *corev1.Pod, why string) {
+	k.work.do(ctx, job{
+		key: "replace pod " + pod.Namespace + "/" + pod.Name, node: pod.Spec.NodeName, version: string(pod.UID), pool: k.work.pods, pace: k.pace,
+		run: func(ctx context.Context) error {
+			err := k.client.CoreV1().Pods(pod.Namespace).Delete(ctx, pod.Name, metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &pod.UID}})
+			return k.saidReplaced(pod, why, err)
+		},
+	})
+}
+
+func (k *keeper) saidReplaced(pod *corev1.Pod, why string, err error) error {
+	if err == nil {
+		k.events.Eventf(pod, corev1.EventTypeNormal, "Replaced", "Deleted to be replaced: %s.", why)
+	}
+	if apierrors.IsNotFound(err) {
+		return nil
+	}
+	return k.said("replace pod", pod.Namespace+"/"+pod.Name, err)
 }

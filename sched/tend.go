@@ -181,31 +181,37 @@ func (k *keeper) removeNode(ctx context.Context, name string, uid types.UID) {
 	})
 }
 
-// removePod ends a pod that no kubelet will end. As upstream's collector of
-// orphaned pods does, only at once, it says first that the pod failed: Jobs
-// count that.
+// removePod queues the end of a pod whose node has left.
 func (k *keeper) removePod(ctx context.Context, pod *corev1.Pod) {
 	what, about := "remove pod", pod.Namespace+"/"+pod.Name
-	failed := patch{Metadata: metaOf(pod), Status: &patchStat{
-		Phase: string(corev1.PodFailed),
-		Conditions: []patchCondition{{
-			Type: string(corev1.DisruptionTarget), Status: string(corev1.ConditionTrue), LastTransitionTime: new(metav1.NewTime(time.Now())),
-			Reason: new("MemberLeft"), Message: new("Its node has left the cluster."),
-		}},
-	}}.encode()
-	isOver := pod.Status.Phase == corev1.PodFailed || pod.Status.Phase == corev1.PodSucceeded
 	k.work.do(ctx, job{
 		key: what + " " + about, node: pod.Spec.NodeName, version: string(pod.UID) + pod.ResourceVersion, pool: k.work.pods,
 		run: func(ctx context.Context) error {
-			pods := k.client.CoreV1().Pods(pod.Namespace)
-			if !isOver {
-				if _, err := pods.Patch(ctx, pod.Name, types.StrategicMergePatchType, failed, metav1.PatchOptions{}, "status"); err != nil {
-					return k.said(what, about, err)
-				}
-			}
-			return k.said(what, about, pods.Delete(ctx, pod.Name, metav1.DeleteOptions{
-				GracePeriodSeconds: new(int64(0)), Preconditions: &metav1.Preconditions{UID: &pod.UID},
-			}))
+			return k.said(what, about, k.endPod(ctx, pod, "MemberLeft", "Its node has left the cluster."))
 		},
 	})
+}
+
+// endPod ends a pod that no kubelet will end, unless it has changed. As upstream's
+// collector of orphaned pods does, only at once, it says first that the pod failed:
+// Jobs count that.
+func (k *keeper) endPod(ctx context.Context, pod *corev1.Pod, reason, message string) error {
+	pods := k.client.CoreV1().Pods(pod.Namespace)
+	if !hasEnded(pod) {
+		failed := patch{Metadata: metaOf(pod), Status: &patchStat{
+			Phase: string(corev1.PodFailed),
+			Conditions: []patchCondition{{
+				Type: string(corev1.DisruptionTarget), Status: string(corev1.ConditionTrue), LastTransitionTime: new(metav1.Now()),
+				Reason: &reason, Message: &message,
+			}},
+		}}.encode()
+		if _, err := pods.Patch(ctx, pod.Name, types.StrategicMergePatchType, failed, metav1.PatchOptions{}, "status"); err != nil {
+			return err
+		}
+	}
+	err := pods.Delete(ctx, pod.Name, metav1.DeleteOptions{GracePeriodSeconds: new(int64(0)), Preconditions: &metav1.Preconditions{UID: &pod.UID}})
+	if apierrors.IsNotFound(err) || apierrors.IsConflict(err) {
+		return nil // a StatefulSet deletes its failed pods itself
+	}
+	return err
 }

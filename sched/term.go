@@ -137,6 +137,9 @@ func (t *term) parts(clients leaderClients) map[string]func(context.Context) err
 	if t.cfg.Nodes != nil {
 		parts["nodes"] = func(ctx context.Context) error { return t.keepNodes(ctx, clients.watching, toNodes) }
 	}
+	if t.cfg.Component != nil {
+		parts["side"] = func(ctx context.Context) error { return passOn(ctx, t.cfg.Component.Changed, toNodes) }
+	}
 	if t.cfg.Remove != nil {
 		parts["machines"] = func(ctx context.Context) error { return t.keepMachines(ctx, clients.watching) }
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -11,8 +13,11 @@ import (
 	"k8s.io/client-go/informers"
 	"k8s.io/client-go/kubernetes"
 	corelisters "k8s.io/client-go/listers/core/v1"
+	storagelisters "k8s.io/client-go/listers/storage/v1"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/kubernetes/pkg/controller"
+
+	"github.com/mootkube/moot/sched/partition"
 )
 
 // Indexes of the pods.
@@ -20,13 +25,18 @@ const (
 	byNode     = controller.PodNodeNameKeyIndex // all pods, by the node they are bound to
 	bySilenced = "silenced"                     // the same, those out of the endpoints because of a leader
 	byOwner    = "owner"                        // by the UID of the ReplicaSet or other object that keeps them
+	byUnplaced = "unplaced"                     // those with claims and without a node, all under the key unplaced
+	unplaced   = "all"
 )
 
-// view is what the leader knows of Nodes and pods: little of each.
+// view is what the leader knows of Nodes, pods and volumes: little of each.
 type view struct {
 	factory informers.SharedInformerFactory
 	nodes   corelisters.NodeLister
 	pods    cache.Indexer
+	claims  corelisters.PersistentVolumeClaimLister
+	volumes corelisters.PersistentVolumeLister
+	classes storagelisters.StorageClassLister
 	synced  []cache.InformerSynced
 }
 
@@ -41,6 +51,12 @@ func newView(client kubernetes.Interface, changed func()) (*view, error) {
 			return nodeOf(obj, true), nil
 		},
 		byOwner: func(obj any) ([]string, error) { return ownerOf(obj), nil },
+		byUnplaced: func(obj any) ([]string, error) {
+			if pod := obj.(*corev1.Pod); pod.Spec.NodeName == "" && len(pod.Spec.Volumes) > 0 && !isOver(pod) {
+				return []string{unplaced}, nil
+			}
+			return nil, nil
+		},
 	})
 	onNode, nodeErr := nodes.Informer().AddEventHandler(cache.ResourceEventHandlerFuncs{
 		AddFunc:    func(any) { changed() },
@@ -59,12 +75,17 @@ func newView(client kubernetes.Interface, changed func()) (*view, error) {
 			}
 		},
 	})
-	if err := errors.Join(err, nodeErr, podErr); err != nil {
-		return nil, fmt.Errorf("watch nodes and pods: %w", err)
+	claims, volumes, classes := factory.Core().V1().PersistentVolumeClaims(), factory.Core().V1().PersistentVolumes(), factory.Storage().V1().StorageClasses()
+	onAny := cache.ResourceEventHandlerFuncs{UpdateFunc: func(any, any) { changed() }, DeleteFunc: func(any) { changed() }}
+	onClaim, claimErr := claims.Informer().AddEventHandler(onAny)
+	onClass, classErr := classes.Informer().AddEventHandler(onAny)
+	if err := errors.Join(err, nodeErr, podErr, claimErr, classErr); err != nil {
+		return nil, fmt.Errorf("watch nodes, pods and volumes: %w", err)
 	}
 	return &view{
 		factory: factory, nodes: nodes.Lister(), pods: pods.Informer().GetIndexer(),
-		synced: []cache.InformerSynced{onNode.HasSynced, onPod.HasSynced},
+		claims: claims.Lister(), volumes: volumes.Lister(), classes: classes.Lister(),
+		synced: []cache.InformerSynced{onNode.HasSynced, onPod.HasSynced, onClaim.HasSynced, onClass.HasSynced, volumes.Informer().HasSynced},
 	}, nil
 }
 
@@ -91,9 +112,11 @@ func (v *view) podsOf(index, node string) []*corev1.Pod {
 func strip(obj any) (any, error) {
 	switch o := obj.(type) {
 	case *corev1.Pod:
-		pod := &corev1.Pod{ObjectMeta: stripMeta(&o.ObjectMeta), Spec: corev1.PodSpec{NodeName: o.Spec.NodeName, Tolerations: o.Spec.Tolerations}}
-		if owner := metav1.GetControllerOfNoCopy(o); owner != nil {
-			pod.OwnerReferences = []metav1.OwnerReference{*owner}
+		pod := &corev1.Pod{ObjectMeta: stripOwned(o), Spec: corev1.PodSpec{NodeName: o.Spec.NodeName, Tolerations: o.Spec.Tolerations}}
+		for _, v := range o.Spec.Volumes {
+			if v.PersistentVolumeClaim != nil {
+				pod.Spec.Volumes = append(pod.Spec.Volumes, v)
+			}
 		}
 		pod.Status.Phase = o.Status.Phase
 		if c := podReady(o); c.Type != "" {
@@ -102,19 +125,36 @@ func strip(obj any) (any, error) {
 		return pod, nil
 	case *corev1.Node:
 		node := &corev1.Node{ObjectMeta: stripMeta(&o.ObjectMeta), Spec: corev1.NodeSpec{Taints: o.Spec.Taints}}
+		node.Labels = o.Labels
 		if c := nodeReady(o); c.Type != "" {
 			node.Status.Conditions = []corev1.NodeCondition{c}
 		}
 		return node, nil
+	case metav1.Object:
+		o.SetManagedFields(nil)
 	}
 	return obj, nil // a deletion that was missed carries what is stripped already
 }
 
-func stripMeta(o *metav1.ObjectMeta) metav1.ObjectMeta {
+func stripMeta(o metav1.Object) metav1.ObjectMeta {
 	return metav1.ObjectMeta{
-		Name: o.Name, Namespace: o.Namespace, UID: o.UID, ResourceVersion: o.ResourceVersion,
-		DeletionTimestamp: o.DeletionTimestamp,
+		Name: o.GetName(), Namespace: o.GetNamespace(), UID: o.GetUID(), ResourceVersion: o.GetResourceVersion(),
+		DeletionTimestamp: o.GetDeletionTimestamp(),
 	}
+}
+
+// stripOwned also keeps what decides about the partition policy.
+func stripOwned(o metav1.Object) metav1.ObjectMeta {
+	meta := stripMeta(o)
+	if owner := partition.Owner(o); owner != nil {
+		meta.OwnerReferences = []metav1.OwnerReference{*owner}
+	}
+	for _, key := range []string{partition.Annotation, partition.Inherited, corev1.MirrorPodAnnotationKey} {
+		if value, ok := o.GetAnnotations()[key]; ok {
+			metav1.SetMetaDataAnnotation(&meta, key, value)
+		}
+	}
+	return meta
 }
 
 // nodeOf is the index key of a pod; only of a silenced one if silenced is set.
@@ -141,13 +181,13 @@ func ownerOf(obj any) []string {
 func sameNode(a, b *corev1.Node) bool {
 	x, y := nodeReady(a), nodeReady(b)
 	return a.UID == b.UID && x.Status == y.Status && x.Reason == y.Reason && x.Message == y.Message &&
-		hasTaint(a) == hasTaint(b) && isEvicted(a) == isEvicted(b)
+		slices.EqualFunc(a.Spec.Taints, b.Spec.Taints, func(s, t corev1.Taint) bool { return s.MatchTaint(&t) })
 }
 
 func samePod(a, b *corev1.Pod) bool {
 	x, y := podReady(a), podReady(b)
 	return a.UID == b.UID && a.Spec.NodeName == b.Spec.NodeName && x.Status == y.Status && x.Reason == y.Reason &&
-		a.DeletionTimestamp.IsZero() == b.DeletionTimestamp.IsZero()
+		a.DeletionTimestamp.IsZero() == b.DeletionTimestamp.IsZero() && maps.Equal(a.Annotations, b.Annotations)
 }
 
 // awaitSync returns once the view has everything, or ctx ends.

@@ -1,0 +1,114 @@
+package sched
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	storagev1 "k8s.io/api/storage/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/mootkube/moot/sched/partition"
+)
+
+func withPolicy(pod *corev1.Pod, policy partition.Policy) *corev1.Pod {
+	pod.Annotations = map[string]string{partition.Inherited: string(policy)}
+	return pod
+}
+
+func TestOncePodsWaitForTheFence(t *testing.T) {
+	done, ending := ownedPod("done", "Job/job", 5), ownedPod("ending", "StatefulSet/db", 300)
+	done.Status.Phase, ending.DeletionTimestamp = corev1.PodSucceeded, &metav1.Time{Time: at(-9)}
+	pods := []*corev1.Pod{
+		ownedPod("web", "ReplicaSet/web", 5), withPolicy(ownedPod("cache-0", "StatefulSet/cache", 5), partition.Everywhere),
+		ownedPod("db-0", "StatefulSet/db", 5), withPolicy(ownedPod("single", "ReplicaSet/single", 60), partition.Once),
+		ownedPod("loyal-0", "StatefulSet/loyal", -1), done, ending,
+	}
+	const twice, once, onceDue = "web@-5 cache-0@-5", "db-0 single ending", "db-0@-5! single@50! ending@-10!"
+	dead := judgement{verdict: VerdictEvict, lost: true, silent: at(-10)}
+	fenced := Side{Primary: true, Fenced: []string{"n2"}}
+	for _, tt := range []struct {
+		name                  string
+		j                     judgement
+		side                  Side
+		overdue               time.Time
+		replace, waiting, why string
+	}{
+		{name: "fenced", j: dead, side: fenced, replace: twice + " " + onceDue},
+		{name: "lease not ended", j: dead, side: Side{Primary: true}, replace: twice, waiting: once, why: "run lease"},
+		{name: "parked", j: dead, side: Side{Primary: true, Parked: []string{"n2"}}, replace: twice, waiting: once, why: "moot remove n2"},
+		{name: "not primary", j: dead, side: Side{Why: "1 of 3"}, replace: twice, waiting: once, why: "1 of 3"},
+		{name: "perhaps not dead", j: judgement{verdict: VerdictExpect, lost: true, why: "starts"}, side: fenced, waiting: once, why: "starts"},
+		{name: "no kubelet", j: judgement{verdict: VerdictAbandon, lost: true}, side: Side{Primary: true}, waiting: once, why: "kubelet"},
+		{name: "returning", j: judgement{verdict: VerdictKeep}, side: fenced},
+		{name: "alive and fenced for long", j: judgement{verdict: VerdictKeep}, side: fenced, overdue: at(-10), replace: onceDue},
+	} {
+		tt.j.once = judgeOnce("n2", tt.j, tt.side, tt.overdue)
+		lost := sortLost(pods, tt.j)
+		var replace, waiting []string
+		for _, pod := range lost.replace {
+			replace = append(replace, fmt.Sprintf("%s@%g%s", pod.Name, pod.due.Sub(at(0)).Seconds(), map[bool]string{true: "!"}[pod.fenced]))
+		}
+		for _, pod := range lost.waitingOnce {
+			waiting = append(waiting, pod.Name)
+		}
+		if strings.Join(replace, " ") != tt.replace || strings.Join(waiting, " ") != tt.waiting || !strings.Contains(tt.j.once.why, tt.why) {
+			t.Errorf("%s: replaced %v, waiting %v because %q; want %s, %s, %q", tt.name, replace, waiting, tt.j.once.why, tt.replace, tt.waiting, tt.why)
+		}
+	}
+}
+
+func TestEvictionSparesOncePods(t *testing.T) {
+	for owner, want := range map[string]bool{"Job/job": true, "ReplicaSet/web": false} {
+		pod := ownedPod("pod", owner, 5)
+		spareOnce(pod)
+		if _, forever := tolerates(pod); forever != want {
+			t.Errorf("a pod of %s stays: %t", owner, forever)
+		}
+	}
+}
+
+func TestStrandedOn(t *testing.T) {
+	var nodes []*corev1.Node
+	for name, zone := range map[string]string{"n1": "a", "n2": "a", "n3": "b", "n4": "b"} {
+		nodes = append(nodes, &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{corev1.LabelHostname: name, "zone": zone}}})
+	}
+	judged := map[string]judgement{"n1": {}, "n2": {lost: true}, "n3": {lost: true}, "n4": {lost: true}, "new": {verdict: VerdictExpect}, "left": {verdict: VerdictRemove}}
+	for _, tt := range []struct{ key, value, want string }{
+		{corev1.LabelHostname, "n1", ""},
+		{corev1.LabelHostname, "n2", "n2"},
+		{corev1.LabelHostname, "removed", "removed"},
+		{corev1.LabelHostname, "left", "left"},
+		{corev1.LabelHostname, "new", ""},
+		{"zone", "a", ""},
+		{"zone", "b", "n3 n4"},
+		{"zone", "mistyped", ""},
+	} {
+		volume := &corev1.PersistentVolume{Spec: corev1.PersistentVolumeSpec{NodeAffinity: &corev1.VolumeNodeAffinity{Required: &corev1.NodeSelector{
+			NodeSelectorTerms: []corev1.NodeSelectorTerm{{MatchExpressions: []corev1.NodeSelectorRequirement{{Key: tt.key, Operator: corev1.NodeSelectorOpIn, Values: []string{tt.value}}}}},
+		}}}}
+		if got := strandedOn(volume, nodes, judged); !slices.Equal(got, strings.Fields(tt.want)) {
+			t.Errorf("%s=%s: %v, want %s", tt.key, tt.value, got, tt.want)
+		}
+	}
+}
+
+func TestClaimDecidesBeforeItsClass(t *testing.T) {
+	meta := func(choice string) (m metav1.ObjectMeta) {
+		if choice != "" {
+			m.Annotations = map[string]string{partition.OnNodeLoss: choice}
+		}
+		return m
+	}
+	for _, tt := range []struct {
+		claim, class string
+		want         bool
+	}{{"", "", false}, {partition.StartEmpty, "", true}, {"", partition.StartEmpty, true}, {partition.Wait, partition.StartEmpty, false}} {
+		if got := startsEmpty(&corev1.PersistentVolumeClaim{ObjectMeta: meta(tt.claim)}, &storagev1.StorageClass{ObjectMeta: meta(tt.class)}); got != tt.want {
+			t.Errorf("claim %q, class %q: starts empty: %t", tt.claim, tt.class, got)
+		}
+	}
+}
