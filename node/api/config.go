@@ -71,6 +71,10 @@ type Config struct {
 	// leads, or nobody. Nil: the node has no others.
 	Leader func() (netip.AddrPort, bool)
 
+	// Primary returns nil if this side may decide about workloads that must not run twice, or
+	// says why it may not. It may block for some seconds. Nil: it always may.
+	Primary func(context.Context) error
+
 	// Paths are answered beside the Kubernetes API to those who may get them: they stand
 	// behind authentication and authorisation.
 	Paths map[string]http.Handler

@@ -20,7 +20,8 @@
 // answers for resource versions that another node gave out; shared UIDs
 // (identity.go) make one object of what several nodes make; the filter in the
 // servers' own client (leader.go) leaves to the leader what one node does for
-// all; the ports (ports.go) follow the Services of all nodes.
+// all; the ports (ports.go) follow the Services of all nodes. Package admit
+// applies partition policies.
 //
 // It refuses arguments that the daemon owns, encryption of stored values and
 // their encoding as CBOR: ciphertext and unknown encodings cannot be merged.

@@ -58,6 +58,7 @@ func grants() []grant {
 			rule("", []string{"list", "watch", "patch", "delete"}, "nodes", "pods"),
 			rule("", []string{"get"}, "pods"), // upstream's eviction
 			rule("", []string{"patch"}, "nodes/status", "pods/status"),
+			rule("", []string{"delete"}, "persistentvolumeclaims"), // those that may start empty
 			rule("coordination.k8s.io", []string{"get", "create", "patch", "delete"}, "leases"),
 			// How many machines there are.
 			named([]string{"get", "list", "watch"}, "secrets", sched.ProviderSecret),

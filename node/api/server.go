@@ -186,6 +186,9 @@ func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas
 		cluster: s.cfg.Cluster, past: s.cfg.Past,
 		namespaces: config.KubeAPIs.ControlPlane.VersionedInformers.Core().V1().Namespaces().Lister(),
 	})
+	if err := admitPolicies(config, s.cfg.Primary); err != nil {
+		return nil, nil, err
+	}
 	ports, err := newPorts(config)
 	if err != nil {
 		return nil, nil, err
