@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/mootkube/moot/node/address"
+	"github.com/mootkube/moot/node/fence"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/kubelet"
 	mootnet "github.com/mootkube/moot/node/net"
@@ -52,6 +53,8 @@ type Config struct {
 	LoadBalancerPool loadbalancer.Pool
 	// CloudProvider says who completes the Node: its provider ID, zone and addresses.
 	CloudProvider kubelet.CloudProvider
+
+	RunOnce RunOnceConfig
 
 	Port int // TCP and UDP port of all traffic between members
 
@@ -105,6 +108,7 @@ func DefaultConfig() Config {
 		LoadBalancer:   ports.Auto,
 		NetworkPolicy:  true,
 		CloudProvider:  kubelet.NoCloud,
+		RunOnce:        RunOnceConfig{Lease: defaultRunLease, FenceReset: fence.ResetOff},
 		Port:           7443,
 		APIPort:        6443,
 		CgroupDriver:   "auto",
@@ -183,7 +187,7 @@ func (c *Config) Validate() error {
 	}
 	errs = append(errs, c.validateCIDRs()...)
 	errs = append(errs, c.validatePool()...)
-	errs = append(errs, c.validateRuntime())
+	errs = append(errs, c.validateRuntime(), c.RunOnce.validate())
 	if problems := validation.IsDNS1123Subdomain(c.ClusterDomain); len(problems) > 0 {
 		add("--cluster-domain %q: %s", c.ClusterDomain, problems[0])
 	}

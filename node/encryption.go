@@ -1,7 +1,6 @@
 package node
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	"github.com/mootkube/moot/node/join"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/net/wireguard"
-	"github.com/mootkube/moot/node/runtime"
 )
 
 // encryptionLog is, in the state directory, that of the process that encrypts.
@@ -39,7 +37,7 @@ func (c *Config) publicKey(m *membership) (*join.Encryption, error) {
 func (n *Node) encrypt(cfg *mootnet.Config, r *replica) {
 	cfg.Encryption, cfg.EncryptionPort = n.cfg.Encryption, n.cfg.EncryptionPort
 	cfg.KeyDir, cfg.EncryptionLog = n.cfg.pkiDir(), filepath.Join(n.cfg.StateDir, encryptionLog)
-	cfg.Helper = filepath.Join(cmp.Or(n.external.CNIBinDir, runtime.DefaultConfig().CNIBinDir), "moot")
+	cfg.Helper = n.helperProgram()
 	cfg.Members = func(ctx context.Context) ([]mootnet.Member, error) {
 		list, err := r.registry.List(ctx)
 		if err != nil {

@@ -104,7 +104,7 @@ func (n *Node) join(ctx context.Context) (*membership, error) {
 	}
 	dialer := join.Dialer{Token: token, Request: join.Request{
 		Name: n.cfg.NodeName, Machine: machine, Address: n.cfg.peerAddr(), Version: Version, Cluster: cluster,
-		Kubernetes: api.Minor(),
+		Kubernetes: api.Minor(), RunOnce: true,
 	}}
 	began := time.Now()
 	grant, err := n.ask(ctx, &dialer)

@@ -10,6 +10,7 @@ import (
 	utilnet "k8s.io/apimachinery/pkg/util/net"
 
 	"github.com/mootkube/moot/gossip"
+	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/sched"
 )
@@ -52,7 +53,7 @@ func (n *Node) leadPart(keys *pki.Bundle, exits *sched.Exits, r *replica, nodePo
 				return nil
 			}
 			cfg.Term++
-			if err := n.lead(ctx, agent, cfg); err != nil {
+			if err := n.lead(ctx, r, cfg); err != nil {
 				n.log.Error("a term ended by itself, trying again", "term", cfg.Term, "err", err)
 				if !pause(ctx, termRetry) {
 					return nil
@@ -62,20 +63,28 @@ func (n *Node) leadPart(keys *pki.Bundle, exits *sched.Exits, r *replica, nodePo
 	}}, nil
 }
 
-// lead is one term: it returns when this node does not lead any more, when ctx
-// ends, or with the term's own failure.
-func (n *Node) lead(ctx context.Context, agent *gossip.Agent, cfg sched.Config) error {
+// lead is one term: it returns when this node does not lead any more, when the
+// controllers should start afresh, when ctx ends, or with the term's own failure.
+func (n *Node) lead(ctx context.Context, r *replica, cfg sched.Config) error {
+	agent := r.agent
 	term, end := context.WithCancel(ctx)
 	defer end()
 	changed, cancel := agent.Subscribe()
 	defer cancel()
+	sideChanged, cancelSide := r.once.agent.Subscribe()
+	defer cancelSide()
+	toTerm := wake.New()
+	var outdated func() bool
+	cfg.Component, outdated = r.once.forTerm(toTerm)
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
 		defer end()
-		for leads(agent) {
+		for leads(agent) && !outdated() {
 			select {
 			case <-changed:
+			case <-sideChanged:
+				toTerm.Fire()
 			case <-term.Done():
 				return
 			}

@@ -63,9 +63,11 @@ func (d *departure) Leave(ctx context.Context, say func(string)) error {
 	if err != nil {
 		return err
 	}
-	d.n.leaving.Store(true) // its own removal is no surprise
+	d.n.park(leaving, d.replica.once) // so that the others need no vote of it
+	d.n.leaving.Store(true)           // its own removal is no surprise
 	if err := d.replica.agent.Leave(leaving); err != nil {
 		d.n.leaving.Store(false)
+		d.replica.once.agent.Stay()
 		staying, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveWithin)
 		defer cancel()
 		return errors.Join(fmt.Errorf("%w; this node stays a member: try again, or kubectl uncordon %s", err, d.n.cfg.NodeName), putBack(staying, client, node))
@@ -113,6 +115,7 @@ func adminClient(keys *pki.Bundle) (kubernetes.Interface, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load administrator's kubeconfig: %w", err)
 	}
+	config.QPS = -1 // the API server is in the same process
 	client, err := kubernetes.NewForConfig(config)
 	if err != nil {
 		return nil, fmt.Errorf("make administrator's client: %w", err)

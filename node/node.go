@@ -135,6 +135,11 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	defer func() { n.warnUntold(n.notifier.SendEnd(err, s.stopsWithin())) }()
 	defer n.announceRestart(replica.agent)
 	defer n.handOver()
+	defer func() {
+		if err == nil || errors.Is(err, ErrStartAgain) {
+			n.park(ctx, replica.once)
+		}
+	}()
 	defer n.control.open(nil)
 	if err := n.startAll(ctx, s, keys, replica, member); err != nil {
 		if ctx.Err() != nil {

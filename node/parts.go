@@ -59,7 +59,11 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	if err != nil {
 		return err
 	}
-	kubeletPart, err := n.kubeletPart(keys, r.agent)
+	fencePart, oncePods, err := n.fencePart(keys, r.once)
+	if err != nil {
+		return err
+	}
+	kubeletPart, err := n.kubeletPart(keys, r.agent, oncePods.Admit)
 	if err != nil {
 		return err
 	}
@@ -105,7 +109,8 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 		members := r.agent.Members()
 		s.Encryption = pods.encrypted()
 		s.Advice = adviceAlone(members, n.cfg.peerAddr(), time.Now())
-		s.Warnings = slices.Clone(s.Warnings)
+		s.RunOnce = new(oncePods.Status())
+		s.Warnings = slices.Concat(s.Warnings, s.RunOnce.Warnings)
 		s.Warnings = append(s.Warnings, warnExpiring(n.cfg.pkiDir(), s.Started, time.Now())...)
 		for _, w := range []string{warnOlder(members), n.warnKubernetes(served, m), warnPolicies()} {
 			if w != "" {
@@ -113,13 +118,17 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 			}
 		}
 	})
+	membership, afterCopy := []part{n.gossipPart(r, m), n.primaryPart(r)}, []part{etcdPart}
+	if !m.Complete { // else the run lease is renewed first, before the replica has caught up
+		membership, afterCopy = membership[:1], []part{membership[1], etcdPart}
+	}
 	for _, together := range [][]part{
 		{n.statusPart(), n.addressPart(), n.storePart(r)},
 		{n.removedPart(r)},
-		{n.gossipPart(r, m)},
-		{etcdPart},
+		membership,
+		afterCopy,
 		{apiPart, runtimePart, rotationPart(rotation), n.certificatePart(m), n.registerPart(r, m)},
-		{n.objectsPart(keys)},
+		{n.objectsPart(keys), fencePart},
 	} {
 		if err := s.start(ctx, together...); err != nil {
 			return err
@@ -183,7 +192,7 @@ func (n *Node) apiPart(keys *pki.Bundle, r *replica, m *membership) (part, utiln
 		leader, ok := r.agent.Leader()
 		return leader.API, ok && !leader.Self && leader.API.IsValid()
 	}
-	cfg.Paths, cfg.Filter = n.apiPaths(), n.removed.filter
+	cfg.Paths, cfg.Filter, cfg.Primary = n.apiPaths(), n.removed.filter, r.once.confirm
 	cfg.CatchUp = func(ctx context.Context, _ crdt.Revision) {
 		if err := r.agent.CatchUpShared(ctx); err != nil {
 			n.log.Debug("a read goes on without all that the members have", "err", err)
@@ -216,6 +225,11 @@ func (n *Node) runtimePart(ctx context.Context) (part, error) {
 		return part{}, err
 	}
 	return part{name: "containerd", stopWithin: slowStop, run: untilReady(containerd.Run, containerd.Ready())}, nil
+}
+
+// helperProgram is the second binary, once the container runtime's part has installed it.
+func (n *Node) helperProgram() string {
+	return filepath.Join(cmp.Or(n.external.CNIBinDir, runtime.DefaultConfig().CNIBinDir), "moot")
 }
 
 func (n *Node) systemdCgroup() bool {
@@ -363,7 +377,7 @@ func (n *Node) volumePart(keys *pki.Bundle) (part, error) {
 
 // kubeletPart runs without a kubelet when its last starts took the daemon
 // down: an API that answers and says why is worth more than a crash loop.
-func (n *Node) kubeletPart(keys *pki.Bundle, members *gossip.Agent) (part, error) {
+func (n *Node) kubeletPart(keys *pki.Bundle, members *gossip.Agent, admit kubelet.Admit) (part, error) {
 	cfg := kubelet.DefaultConfig()
 	cfg.Log, cfg.NodeName, cfg.NodeIPs = n.log, n.cfg.NodeName, n.cfg.nodeIPs()
 	cfg.CloudProvider = n.cfg.CloudProvider
@@ -374,6 +388,7 @@ func (n *Node) kubeletPart(keys *pki.Bundle, members *gossip.Agent) (part, error
 	cfg.ClusterDNS, cfg.ClusterDomain = n.cfg.dnsServiceIPs(), n.cfg.ClusterDomain
 	cfg.CgroupRoot, cfg.ExtraArgs = n.cfg.CgroupRoot, n.cfg.KubeletArgs
 	cfg.Refuses = n.removed.refuses
+	cfg.Admit, cfg.ProxyDir = admit, filepath.Join(n.cfg.StateDir, criProxyDir)
 	if n.systemdCgroup() {
 		cfg.CgroupDriver = "systemd"
 	}

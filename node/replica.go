@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"path/filepath"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/crdt"
 	"github.com/mootkube/moot/gossip/etcd"
+	"github.com/mootkube/moot/gossip/primary"
 	"github.com/mootkube/moot/gossip/store"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/pki"
@@ -31,6 +33,7 @@ type replica struct {
 	registry *join.Registry
 	schemas  *schemas
 	seeds    *join.Seeds
+	once     *runOnce
 }
 
 func (c *Config) storeDir() string { return filepath.Join(c.DataDir, "store") }
@@ -73,6 +76,10 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 	if err := n.serveJoins(r, &gossipCfg, m); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
+	if r.once, err = n.openRunOnce(r, primary.Member{Name: m.Name, ID: machineKey(machine.Hash())}, keys.Cluster); err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	gossipCfg.Handlers = map[string]func(context.Context, net.Conn){gossip.ProtocolPrimary: r.once.agent.Serve}
 	if r.agent, err = gossip.New(gossipCfg); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mootkube/moot/node/fence"
 	"github.com/mootkube/moot/node/kubelet"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/net/host"
@@ -160,6 +161,9 @@ func (r *Reset) outside(ctx context.Context) ([]reset.Item, error) {
 		return nil, err
 	}
 	pods = append(inExternal, pods...)
+	if dir := r.Config.fenceDir(); fence.Running(dir) {
+		pods = append(pods, reset.Item{Name: "the fence process", Remove: func(ctx context.Context) error { return fence.Stop(ctx, dir) }})
+	}
 	network.ClusterCIDRs = r.clusterCIDRs(network.CNIConfFile)
 	connections, err := mootnet.Remains(ctx, network)
 	if err != nil {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/mootkube/moot/node/api"
+	"github.com/mootkube/moot/node/atomicfile"
 	"github.com/mootkube/moot/node/failover"
 	"github.com/mootkube/moot/node/reset"
 )
@@ -31,7 +32,7 @@ var ownFiles = []string{
 	"bin", "containerd", directoriesFile, "dns", "kubeconfig", failover.File("kubeconfig"), "kubelet-starts", lockFile, "machine",
 	"membership.json", "node-ip", "pki", "store", "volumes",
 	"moot.sock", "containerd.sock", "containerd.sock.ttrpc", "etcd.sock", "policy.sock", "cni", "runc", "s", "store.run", sysctlsFile,
-	api.AuditPolicyFile, encryptionLog,
+	api.AuditPolicyFile, encryptionLog, primaryFile, primaryFile + atomicfile.Suffix, fenceDir, criProxyDir,
 }
 
 // marks are those of ownFiles that no other program has. One of them is there as

@@ -17,6 +17,7 @@ import (
 	"github.com/mootkube/moot/gossip"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/net/proxy"
+	"github.com/mootkube/moot/node/once"
 	"github.com/mootkube/moot/node/pki/rotation"
 	"github.com/mootkube/moot/sched"
 )
@@ -43,6 +44,9 @@ type Status struct {
 	Conflicts int              `json:"conflicts"`          // listed by moot conflicts
 	Rotation  *rotation.Status `json:"rotation,omitempty"` // of the members' keys, while one is under way
 
+	// RunOnce says which side this node is on, for workloads that must not run twice.
+	RunOnce *RunOnceStatus `json:"runOnce,omitempty"`
+
 	// Scaling is what the leader does about the number of machines, nil without a provider.
 	Scaling *Scaling `json:"scaling,omitempty"`
 	// Leading is what this node does as the leader, nil when another leads.
@@ -54,6 +58,9 @@ type MemberStatus = gossip.MemberStatus
 
 // Scaling is what the leader does about the number of machines.
 type Scaling = sched.Scaling
+
+// RunOnceStatus says which side a node is on, and what that means for its pods.
+type RunOnceStatus = once.Status
 
 // PartStatus is one component of the daemon.
 type PartStatus struct {

@@ -45,7 +45,8 @@ type Request struct {
 	Time     time.Time      `json:"time"`              // its clock
 	Cluster  string         `json:"cluster,omitempty"` // the cluster that its data directory belongs to already
 
-	Kubernetes int `json:"kubernetes,omitempty"` // minor version that it has
+	Kubernetes int  `json:"kubernetes,omitempty"` // minor version that it has
+	RunOnce    bool `json:"runOnce,omitempty"`    // as in [Registration]
 }
 
 // Grant is what makes a machine a member.

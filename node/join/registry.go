@@ -39,6 +39,7 @@ type Registration struct {
 
 	Kubernetes   int  `json:"kubernetes,omitempty"`   // minor version that it has, 0: [FirstKubernetes]
 	FullRotation bool `json:"fullRotation,omitempty"` // its version can replace the keys of Kubernetes
+	RunOnce      bool `json:"runOnce,omitempty"`      // its version takes part in the primary component
 
 	Encryption *Encryption `json:"encryption,omitempty"` // nil: packets to its pods are not encrypted
 }
@@ -140,7 +141,7 @@ func (r *Registry) Settle(ctx context.Context, self Self, entering bool) (Regist
 				return nil, err
 			}
 		}
-		settled.Address, settled.API, settled.FullRotation = self.Address, self.API, true
+		settled.Address, settled.API, settled.FullRotation, settled.RunOnce = self.Address, self.API, true, true
 		settled.Version, settled.Kubernetes, settled.Encryption = self.Version, self.Kubernetes, self.Encryption
 		return settled, nil
 	})
@@ -223,7 +224,7 @@ func (r *Registry) admit(ctx context.Context, req Request, live []Live, by strin
 			}
 		}
 		admitted.Name, admitted.Machine, admitted.Address = req.Name, machine, req.Address
-		admitted.Version, admitted.Kubernetes = req.Version, req.Kubernetes
+		admitted.Version, admitted.Kubernetes, admitted.RunOnce = req.Version, req.Kubernetes, req.RunOnce
 		return admitted, nil
 	})
 	if err != nil {

@@ -1,0 +1,164 @@
+package node
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/mootkube/moot/gossip"
+	"github.com/mootkube/moot/gossip/primary"
+	"github.com/mootkube/moot/node/atomicfile"
+	"github.com/mootkube/moot/node/fence"
+	"github.com/mootkube/moot/node/join"
+	"github.com/mootkube/moot/node/once"
+	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/sched"
+)
+
+// parkWithin bounds how long a daemon that stops waits for the others to note that.
+const parkWithin = 10 * time.Second
+
+// runOnce is this node's part in running workloads that must not run twice.
+type runOnce struct {
+	agent *primary.Agent
+	locks *once.Locks
+	// refused: the API has refused a write because this side was not primary. Controllers
+	// that were refused wait for up to 17 minutes before they try again.
+	refused atomic.Bool
+}
+
+// openRunOnce starts nothing. The replica's gossip agent has to exist before the result runs.
+func (n *Node) openRunOnce(r *replica, self primary.Member, cluster string) (*runOnce, error) {
+	settings, file := &n.cfg.RunOnce, filepath.Join(n.cfg.DataDir, primaryFile)
+	state, err := loadPrimary(file)
+	if err != nil {
+		return nil, err
+	}
+	witness, err := settings.witness(cluster)
+	if err != nil {
+		return nil, err
+	}
+	locks, err := once.OpenLocks(n.cfg.fenceDir(), settings.Lease, settings.FenceReset)
+	if err != nil {
+		return nil, err
+	}
+	return &runOnce{locks: locks, agent: primary.New(primary.Config{
+		Self: self, TieBreaker: settings.tieBreaker(), Witness: witness, Fence: locks, Clock: fence.Now, Log: n.log,
+		State: state, Save: func(s primary.State) error { return savePrimary(file, s) },
+		Upstream: func() (string, <-chan struct{}) { return r.agent.Upstream() },
+		Dial: func(ctx context.Context, name string) (net.Conn, error) {
+			return r.agent.Dial(ctx, name, gossip.ProtocolPrimary)
+		},
+	})}, nil
+}
+
+func loadPrimary(file string) (state primary.State, err error) {
+	data, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(data, &state)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return state, fmt.Errorf("read %s: %w; if it is damaged, delete it while all other members are running and connected", file, err)
+	}
+	return state, nil
+}
+
+func savePrimary(file string, state primary.State) error {
+	data, err := json.Marshal(state)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Swap(file, data)
+}
+
+// primaryPart takes part in the primary component. It needs a complete replica.
+func (n *Node) primaryPart(r *replica) part {
+	return part{name: "primary component", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+		var running sync.WaitGroup
+		defer running.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		start := sync.OnceFunc(func() { running.Go(func() { r.once.agent.Run(ctx) }) })
+		return watchKeys(ctx, r.db, join.Members(), func() {
+			list, err := r.registry.List(ctx)
+			if err == nil {
+				err = r.once.agent.Register(voters(list))
+				start()
+			}
+			if err != nil && ctx.Err() == nil {
+				n.log.Error("pods that must not run twice may not start on this node", "err", err)
+			}
+			ready()
+		})
+	}}
+}
+
+// voters returns all members, and the names of those whose version has no primary component.
+func voters(list []join.Registration) (members []primary.Member, older []string) {
+	for _, m := range list {
+		members = append(members, primary.Member{Name: m.Name, ID: machineKey(m.Machine)})
+		if !m.RunOnce {
+			older = append(older, m.Name)
+		}
+	}
+	return members, older
+}
+
+// fencePart keeps this node's pods that must not run twice under the fence.
+func (n *Node) fencePart(keys *pki.Bundle, o *runOnce) (part, *once.Pods, error) {
+	client, err := adminClient(keys)
+	if err != nil {
+		return part{}, nil, err
+	}
+	pods, err := once.New(once.Config{Node: n.cfg.NodeName, Client: client, Locks: o.locks, Component: o.agent, Program: n.helperProgram(), Log: n.log})
+	if err != nil {
+		return part{}, nil, err
+	}
+	return part{name: "fence", stopWithin: quickStop, run: pods.Run}, pods, nil
+}
+
+// confirm is [primary.Agent.Confirm] for the API server.
+func (o *runOnce) confirm(ctx context.Context) error {
+	err := o.agent.Confirm(ctx)
+	if err != nil {
+		o.refused.Store(true)
+	}
+	return err
+}
+
+// forTerm returns the primary component as a term of leadership sees it, nil while partition
+// policies are not enforced. Outdated reports that the controllers should start afresh.
+func (o *runOnce) forTerm(changed <-chan struct{}) (c *sched.Component, outdated func() bool) {
+	o.refused.Store(false)
+	enforced := o.agent.Status().Enforced
+	if enforced {
+		c = &sched.Component{Changed: changed, Confirm: o.agent.Confirm, Side: func() sched.Side {
+			s := o.agent.Status()
+			return sched.Side{Primary: s.Primary, Why: s.Why, Parked: s.Parked, Fenced: s.Fenced}
+		}}
+	}
+	return c, func() bool {
+		s := o.agent.Status()
+		return s.Enforced != enforced || s.Primary && o.refused.Load()
+	}
+}
+
+// park has the others store that this node keeps its pods while the daemon is away, and disarms
+// the fence. If that fails, the fence stays armed.
+func (n *Node) park(ctx context.Context, o *runOnce) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), parkWithin)
+	defer cancel()
+	err := o.agent.Leave(ctx)
+	if pods := o.locks.AtRisk(); err != nil && len(pods) > 0 {
+		n.log.Warn("the other members did not confirm this stop: the fence stops the pods that must not run twice unless the daemon is back in time",
+			"pods", pods, "within", n.cfg.RunOnce.Lease, "why", err)
+	}
+}
