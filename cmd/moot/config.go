@@ -22,10 +22,11 @@ const defaultConfigFile = "/etc/moot/config.yaml"
 // options are the settings of a node as the command line and the file give them.
 type options struct {
 	node.Config
-	configFile string
-	tokenFile  string
-	logLevel   string
-	logFormat  string
+	configFile       string
+	tokenFile        string
+	witnessTokenFile string
+	logLevel         string
+	logFormat        string
 }
 
 func (o *options) addFlags(flags *pflag.FlagSet) {
@@ -52,6 +53,12 @@ func (o *options) addFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&o.Join, "join", o.Join, "member of the cluster to join, host:port; also MOOT_JOIN")
 	flags.StringVar(&o.Token, "token", o.Token, "token to join with, from moot token create; also MOOT_TOKEN")
 	flags.StringVar(&o.tokenFile, "token-file", o.tokenFile, "file with the token, or - for standard input: unlike --token it shows in no process list and no log of sudo")
+	flags.Var(&o.RunOnce.TieBreaker, "tie-breaker", "which half runs StatefulSets and Jobs when the cluster splits evenly: leader, witness, node:NAME or none; the same on all nodes (default witness if one is set, else leader)")
+	flags.StringVar(&o.RunOnce.Witness, "witness", o.RunOnce.Witness, "machine outside the cluster that runs moot witness, HOST or HOST:PORT")
+	flags.StringVar(&o.RunOnce.WitnessToken, "witness-token", o.RunOnce.WitnessToken, "token that moot witness prints")
+	flags.StringVar(&o.witnessTokenFile, "witness-token-file", o.witnessTokenFile, "file with the witness's token")
+	flags.DurationVar(&o.RunOnce.Lease, "run-lease", o.RunOnce.Lease, "how long StatefulSets and Jobs run on here without contact with the primary side; other nodes wait that long before they replace them")
+	flags.Var(&o.RunOnce.FenceReset, "fence-reset", "what happens if a pod that must not run twice cannot be killed: off (nothing), reboot, or a watchdog device such as /dev/watchdog, which also resets this machine if the fence dies")
 	flags.IntVar(&o.APIPort, "api-port", o.APIPort, "TCP port of the Kubernetes API")
 	flags.Var(&namesValue{&o.TLSSANs}, "tls-san", "further names and addresses for the API's certificate; a DNS name given to one node is in the certificates of all")
 	flags.StringVar(&o.CgroupRoot, "cgroup-root", o.CgroupRoot, "cgroup that pods' cgroups are made under (default the root)")
@@ -80,12 +87,13 @@ func (o *options) addSomeFlags(flags *pflag.FlagSet, shown ...string) {
 // arguments afterwards.
 func (o *options) settle(ctx context.Context, flags *pflag.FlagSet) (*slog.Logger, error) {
 	o.Token = hideToken(os.Args, o.Token)
+	o.RunOnce.WitnessToken = hideFlag(os.Args, "--witness-token", o.RunOnce.WitnessToken)
 	loadErr := o.load(flags)
 	log, logErr := o.logger(os.Stderr)
 	if logErr != nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return log, errors.Join(loadErr, logErr, o.loadToken(), o.Settle(ctx, log))
+	return log, errors.Join(loadErr, logErr, o.loadToken(), o.loadWitnessToken(), o.Settle(ctx, log))
 }
 
 // load adds the settings of the environment and then those of the file to those
@@ -126,6 +134,17 @@ func (o *options) loadToken() error {
 		return errors.New("--join needs a token: run `sudo moot token create` on a member, and give what it prints in a file, with --token-file")
 	case o.Join == "" && o.Token != "":
 		return errors.New("--token goes with --join HOST:PORT, a member of the cluster to join")
+	}
+	return nil
+}
+
+// loadWitnessToken reads the file unless the token itself was given.
+func (o *options) loadWitnessToken() (err error) {
+	if o.RunOnce.WitnessToken != "" || o.witnessTokenFile == "" {
+		return nil
+	}
+	if o.RunOnce.WitnessToken, err = readWitnessToken(o.witnessTokenFile); err != nil {
+		return fmt.Errorf("--witness-token-file: %w", err)
 	}
 	return nil
 }

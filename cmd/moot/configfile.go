@@ -41,6 +41,7 @@ func loadConfigFile(flags *pflag.FlagSet, path string, asked bool) error {
 	flags.Visit(func(f *pflag.Flag) { given[f.Name] = true })
 	// A token file of the command line says what the token is, and goes first.
 	given["token"] = given["token"] || given["token-file"]
+	given["witness-token"] = given["witness-token"] || given["witness-token-file"]
 	known, lines := settingNames(), map[string]int{}
 	var errs []error
 	fail := func(line int, format string, args ...any) {
@@ -195,6 +196,10 @@ func setValues(flags *pflag.FlagSet, name string, values []string) error {
 		if _, ok := errors.AsType[*strconv.NumError](err); ok {
 			_ = flag.Value.Set(flag.DefValue) // it is 0 now, which would be reported as well
 			return fmt.Errorf("%q is not %s", value, map[string]string{"bool": "true or false", "int": "a whole number"}[kind])
+		}
+		if err != nil && kind == "duration" {
+			_ = flag.Value.Set(flag.DefValue) // likewise
+			return fmt.Errorf("%q is not a duration; write it with a unit, such as 30s", value)
 		}
 		if invalid, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
 			return fmt.Errorf("%q: %w", value, invalid.Unwrap())

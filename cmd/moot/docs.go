@@ -41,6 +41,9 @@ var exampleValues = map[string]string{
 	"load-balancer-pool": "[192.0.2.50-192.0.2.60]",
 	"join":               "192.0.2.10:7443",
 	"token-file":         "/etc/moot/token",
+	"tie-breaker":        "leader",
+	"witness":            "192.0.2.30",
+	"witness-token-file": "/etc/moot/witness-token",
 	"tls-san":            "[api.example.org]",
 	"cgroup-root":        "/pods",
 	"apiserver-arg":      "[audit-log-path=/var/log/audit.log]",
@@ -62,7 +65,7 @@ func exampleConfig() string {
 # sudo moot check --config FILE finds mistakes.
 `)
 	flags.VisitAll(func(f *pflag.Flag) {
-		if f.Name == "config" || f.Name == "token" { // token-file keeps the secret out of this file
+		if f.Name == "config" || f.Name == "token" || f.Name == "witness-token" { // secrets belong in files of their own
 			return
 		}
 		value, ok := exampleValues[f.Name]

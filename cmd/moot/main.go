@@ -90,6 +90,6 @@ func newRoot() *cobra.Command {
 		flag.Hidden = true
 	}
 	root.AddCommand(newUp(), newKubectl(), newImage(), newStatus(), newCheck(), newVersion(),
-		newToken(), newLeave(), newRemove(), newReset(), newKeys(), newConflicts(), newBackup(), newRestore(), newDashboard(), newDocs())
+		newToken(), newLeave(), newRemove(), newReset(), newKeys(), newConflicts(), newBackup(), newRestore(), newDashboard(), newWitness(), newDocs())
 	return root
 }

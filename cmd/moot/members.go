@@ -47,7 +47,7 @@ func newRemove() *cobra.Command {
 	opts := options{Config: node.DefaultConfig()}
 	var force bool
 	cmd := &cobra.Command{
-		Use:   "remove NODE",
+		Use:   "remove NODE...",
 		Short: "Take a member out of the cluster and lock its machine out",
 		Long: `Take a member that will not come back out of the cluster: its name and number
 are free again, and its Node goes. From then on no member accepts the machine's
@@ -55,22 +55,28 @@ certificates and kubeconfigs; one that comes back stays stopped until it joins
 again with an empty data directory. Programs elsewhere that use a kubeconfig
 which was copied from it need one of another node.
 
+By removing a machine you confirm that it is off for good. Once all missing members
+are removed, the rest runs StatefulSets and Jobs again, however few are left.
+
 A living member is left alone, since moot leave on it moves its pods away first.
 With --force it is locked out at once, for one that you no longer trust; its pods
-are started elsewhere, and there run on until the machine is switched off or moot
-reset is run on it. What its disk holds also opens doors that this does not close:
-run moot keys rotate afterwards.`,
+are started elsewhere. Its fence stops those that must not run twice; the others
+run on until the machine is switched off or moot reset is run on it. What its disk
+holds also opens doors that this does not close: run moot keys rotate afterwards.`,
 		Example: `  sudo moot remove n3
+  sudo moot remove n2 n3        # both are off for good
   sudo moot remove --force n3   # it was stolen while it ran`,
-		Args: cobra.ExactArgs(1),
+		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := opts.load(cmd.Flags()); err != nil {
 				return err
 			}
-			if err := opts.client().Remove(cmd.Context(), args[0], force, say); err != nil {
-				return err
+			for _, name := range args {
+				if err := opts.client().Remove(cmd.Context(), name, force, say); err != nil {
+					return err
+				}
+				fmt.Printf("removed %s\n", name)
 			}
-			fmt.Printf("removed %s\n", args[0])
 			return nil
 		},
 	}

@@ -112,6 +112,7 @@ func printCluster(s node.Status) {
 		}
 	}
 	fmt.Printf("leader   %s\n", leader)
+	printRunOnce(s.RunOnce)
 	for _, line := range lostPods(s, time.Now()) {
 		fmt.Printf("pods     %s\n", line)
 	}
@@ -151,8 +152,11 @@ func lostPods(s node.Status, now time.Time) (lines []string) {
 			lines = append(lines, fmt.Sprintf("%s: %d wait for the node, for another %s at most: %s",
 				n.Name, n.Waiting, max(0, n.WaitsUntil.Sub(now)).Round(time.Second), n.Why))
 		}
+		if n.WaitingOnce > 0 {
+			lines = append(lines, fmt.Sprintf("%s: %d must not run twice and are not replaced yet: %s", n.Name, n.WaitingOnce, n.WhyOnce))
+		}
 	}
-	return lines
+	return append(lines, s.Leading.Volumes...)
 }
 
 // machines says how many machines there are of a provider, and which come and go.

@@ -1,0 +1,57 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/mootkube/moot/node"
+)
+
+// sideLine says whether this side may run workloads that must not run twice.
+func sideLine(s *node.RunOnceStatus) string {
+	switch {
+	case !s.Enforced:
+		return "not decided, so StatefulSets and Jobs may run twice in a partition: " + s.Why
+	case !s.Primary:
+		return "not primary, so StatefulSets and Jobs do not run here: " + s.Why
+	}
+	line := "primary: " + strings.Join(s.Members, ", ")
+	if len(s.Members)%2 == 0 {
+		line += fmt.Sprintf("; tie-breaker %s", s.TieBreaker)
+	}
+	return line
+}
+
+// onceLines say what was stopped and what waits.
+func onceLines(s *node.RunOnceStatus) (lines []string) {
+	if s.Running > 0 {
+		lines = append(lines, fmt.Sprintf("%d running here that must not run twice", s.Running))
+	}
+	for _, group := range []struct {
+		names []string
+		text  string
+	}{
+		{s.Stopped, "stopped here because the run lease ended"},
+		{s.Absent, "lost; none start until the run lease there has ended"},
+		{s.Parked, "daemon stopped on purpose; pods stay there until it returns or is removed"},
+		{s.Fenced, "fenced; none run there"},
+	} {
+		if len(group.names) > 0 {
+			lines = append(lines, strings.Join(group.names, ", ")+": "+group.text)
+		}
+	}
+	for _, w := range s.Waiting {
+		lines = append(lines, w.Pod+" waits: "+w.Why)
+	}
+	return lines
+}
+
+func printRunOnce(s *node.RunOnceStatus) {
+	if s == nil { // the daemon is starting, or older
+		return
+	}
+	fmt.Printf("side     %s\n", sideLine(s))
+	for _, line := range onceLines(s) {
+		fmt.Printf("once     %s\n", line)
+	}
+}
