@@ -195,7 +195,7 @@ func (c *Config) ownFlags() []string {
 
 // leastNotReady is the shortest time for which pods stay on a node whose kubelet
 // says that it is not ready. One that stood still, as on a suspended machine, says
-// so until its next status, ten seconds later, though nothing is wrong.
+// so for up to ten seconds, though nothing is wrong.
 const leastNotReady = 30 * time.Second
 
 // defaultFlags are the settings users may replace.

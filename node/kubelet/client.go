@@ -15,6 +15,9 @@ import (
 	"k8s.io/kubernetes/cmd/kubelet/app/options"
 )
 
+// heartbeatTimeout is upstream's, which follows from its less frequent statuses.
+const heartbeatTimeout = 10 * time.Second
+
 var errSevered = errors.New("kubelet is stopped")
 
 // severable is a round tripper that can be cut for good.
@@ -73,7 +76,7 @@ func newClients(s *options.KubeletServer) (*clients, error) {
 	}
 	beat := rest.CopyConfig(base)
 	beat.QPS = -1
-	beat.Timeout = min(s.NodeStatusUpdateFrequency.Duration, time.Duration(s.NodeLeaseDurationSeconds)*time.Second)
+	beat.Timeout = min(max(s.NodeStatusUpdateFrequency.Duration, heartbeatTimeout), time.Duration(s.NodeLeaseDurationSeconds)*time.Second)
 	if out.heartbeat, err = clientset.NewForConfig(beat); err != nil {
 		return nil, fmt.Errorf("build kubelet heartbeat client: %w", err)
 	}

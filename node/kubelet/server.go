@@ -112,7 +112,8 @@ func setTuning(s *options.KubeletServer) {
 	s.MaxParallelImagePulls = &pulls
 	s.RegistryPullQPS = 20
 	s.RegistryBurst = 40
-	s.NodeStatusUpdateFrequency = metav1.Duration{Duration: 10 * time.Second}
+	// A network volume is mounted only after a status has listed it as in use.
+	s.NodeStatusUpdateFrequency = metav1.Duration{Duration: 2 * time.Second}
 	// How often a status is reported in which nothing changed: the Lease tells
 	// that the node lives, and the disk of an idle node stays still.
 	s.NodeStatusReportFrequency = metav1.Duration{Duration: time.Hour}
