@@ -28,6 +28,8 @@ type Fence interface {
 	Disarm(granted []string) error
 	// Revoke ends the lease at once.
 	Revoke() error
+	// Check returns nil if a renewal would reach the fence.
+	Check() error
 }
 
 // State is what a member keeps on disk.

@@ -65,6 +65,8 @@ func (f *memoryFence) Disarm(granted []string) error { return f.set(false, 0, gr
 
 func (f *memoryFence) Revoke() error { return f.set(true, 0, nil) }
 
+func (*memoryFence) Check() error { return nil }
+
 type memoryWitness struct {
 	mu     sync.Mutex
 	id     string

@@ -86,7 +86,7 @@ func (l *leader) lead(ctx context.Context, r roster) error {
 
 func explain(err error, r roster, answers []answer) string {
 	missing := names(without(r.registered, membersOf(reportsOf(answers))))
-	return fmt.Sprintf("%v; bring the others back, or if all of them are off for good, run: moot remove %s", err, strings.Join(missing, " "))
+	return fmt.Sprintf("%v; bring the others back, or if all of them are off for good and no node has joined them, run: moot remove %s", err, strings.Join(missing, " "))
 }
 
 // wonVote is what an attempt is based on.

@@ -32,6 +32,10 @@ func (a *Agent) follow(ctx context.Context) {
 			}
 		}
 		wait(ctx, pause, changed)
+		// A member that came back only to fail again would never count as fenced.
+		for pause == failureBackoff && ctx.Err() == nil && a.cfg.Fence.Check() != nil {
+			wait(ctx, pause, nil)
+		}
 	}
 }
 

@@ -120,6 +120,13 @@ func (l *Locks) Revoke() error {
 	return l.update(func(s *fence.State) { s.Armed, s.Deadline = true, 0 })
 }
 
+// Check implements [primary.Fence].
+func (l *Locks) Check() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return fence.Save(l.dir, l.currentLocked())
+}
+
 // grantLocked gives each identity to one of the pods that want it.
 func (l *Locks) grantLocked(s *fence.State, granted []string) {
 	for uid, pod := range l.wanted {
