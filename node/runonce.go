@@ -128,7 +128,7 @@ func (n *Node) fencePart(keys *pki.Bundle, o *runOnce) (part, *once.Pods, error)
 // confirm is [primary.Agent.Confirm] for the API server.
 func (o *runOnce) confirm(ctx context.Context) error {
 	err := o.agent.Confirm(ctx)
-	if err != nil {
+	if err != nil && ctx.Err() == nil {
 		o.refused.Store(true)
 	}
 	return err
