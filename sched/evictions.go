@@ -53,15 +53,18 @@ func (e *evictor) run(ctx context.Context) {
 	e.controller.Run(ctx)
 }
 
-// spareOnce has a pod that must not run twice tolerate the loss of its node for ever. Of the
-// tolerations that match a taint, the first counts.
+// spareOnce has a pod that must not run twice tolerate the loss of its node for ever. From a node
+// that is only not ready it may be evicted if its successor waits for it. Of the tolerations that
+// match a taint, the first counts.
 func spareOnce(pod *corev1.Pod) {
-	if isOnce(pod) {
-		pod.Spec.Tolerations = slices.Concat([]corev1.Toleration{
-			{Key: corev1.TaintNodeUnreachable, Operator: corev1.TolerationOpExists},
-			{Key: corev1.TaintNodeNotReady, Operator: corev1.TolerationOpExists},
-		}, pod.Spec.Tolerations)
+	if !isOnce(pod) {
+		return
 	}
+	spared := []corev1.Toleration{{Key: corev1.TaintNodeUnreachable, Operator: corev1.TolerationOpExists}}
+	if !keepsName(pod) {
+		spared = append(spared, corev1.Toleration{Key: corev1.TaintNodeNotReady, Operator: corev1.TolerationOpExists})
+	}
+	pod.Spec.Tolerations = append(spared, pod.Spec.Tolerations...)
 }
 
 // spareAway leaves of a Node its taints, but for those that would evict pods which are to

@@ -241,6 +241,9 @@ func (k *keeper) tend(ctx context.Context, now time.Time, m NodeHealth, j judgem
 	if j.verdict == VerdictKeep && !j.once.fenced {
 		k.returnToService(ctx, node)
 	}
+	if j.once.enforced && !j.lost {
+		k.warnNotReady(node)
+	}
 	if !j.lost && j.verdict != VerdictAbandon && m.Name != k.cfg.Node {
 		k.renewLease(ctx, node)
 	}

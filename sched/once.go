@@ -1,6 +1,7 @@
 package sched
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -61,7 +62,7 @@ func judgeOnce(name string, j judgement, side Side, overdue time.Time) onceJudge
 	case !j.silent.IsZero():
 		once.lost = j.silent
 	default:
-		once.lost, once.why = overdue, j.why
+		once.lost, once.why = overdue, cmp.Or(j.why, "the node is alive, and may return to the primary side")
 	}
 	return once
 }
@@ -75,7 +76,7 @@ func (k *keeper) addSide(now time.Time, judged map[string]judgement) {
 	k.primary, k.fencedSince = side.Primary, map[string]time.Time{}
 	for name, j := range judged {
 		var overdue time.Time
-		if slices.Contains(side.Fenced, name) && j.verdict == VerdictKeep {
+		if slices.Contains(side.Fenced, name) && (j.verdict == VerdictKeep || j.verdict == VerdictAbandon) {
 			since, known := before[name]
 			if !known {
 				since = now
@@ -92,15 +93,34 @@ func (k *keeper) addSide(now time.Time, judged map[string]judgement) {
 	}
 }
 
-// confirmFenced returns nil if a node was still fenced at some time after the call.
-func (k *keeper) confirmFenced(ctx context.Context, node string) error {
+// confirmFenced returns nil if the nodes were still fenced at some time after the call.
+func (k *keeper) confirmFenced(ctx context.Context, nodes ...string) error {
 	if err := k.cfg.Component.Confirm(ctx); err != nil {
 		return err
 	}
-	if !slices.Contains(k.cfg.Component.Side().Fenced, node) {
+	fenced := k.cfg.Component.Side().Fenced
+	if slices.ContainsFunc(nodes, func(node string) bool { return !slices.Contains(fenced, node) }) {
 		return errNotFenced
 	}
 	return nil
+}
+
+// warnNotReady tells why pods stay on a member that is alive but not ready.
+func (k *keeper) warnNotReady(node *corev1.Node) {
+	if nodeReady(node).Status != corev1.ConditionFalse || !isEvicted(node) || hasTaint(node) {
+		return
+	}
+	for _, pod := range k.view.podsOf(byNode, node.Name) {
+		if !isOver(pod) && isOnce(pod) && !keepsName(pod) {
+			k.warn(pod, "WaitsForNode", "Node "+node.Name+" is not ready. The pod must not run twice and may still be running, so it is not replaced: repair the node, or power it off.")
+		}
+	}
+}
+
+// keepsName reports whether the pod's successor has its name, and so waits for its lock.
+func keepsName(pod *corev1.Pod) bool {
+	owner := partition.Owner(pod)
+	return owner != nil && owner.Kind == "StatefulSet"
 }
 
 // markOutOfService taints a fenced node if that is needed to move its pods: upstream then detaches

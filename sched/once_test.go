@@ -112,3 +112,43 @@ func TestClaimDecidesBeforeItsClass(t *testing.T) {
 		}
 	}
 }
+
+func TestWhichVolumesAreGivenUp(t *testing.T) {
+	fenced := judgement{lost: true, once: onceJudgement{lost: at(-10)}}
+	for _, tt := range []struct {
+		name string
+		j    judgement
+		node *corev1.Node
+		want bool
+	}{
+		{"fenced", fenced, &corev1.Node{}, true},
+		{"removed", judgement{verdict: VerdictRemove}, nil, true},
+		{"not fenced", judgement{lost: true}, &corev1.Node{}, false},
+		{"drained", fenced, &corev1.Node{Spec: corev1.NodeSpec{Unschedulable: true}}, false},
+		{"not known, as after a restore", judgement{}, nil, false},
+	} {
+		if got := mayGiveUp(tt.j, tt.node); got != tt.want {
+			t.Errorf("%s: %t", tt.name, got)
+		}
+	}
+}
+
+func TestLastCopyIsKept(t *testing.T) {
+	pod, starting, ready := ownedPod("db-0", "StatefulSet/db", 5), ownedPod("db-1", "StatefulSet/db", 5), ownedPod("db-2", "StatefulSet/db", 5)
+	ready.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}
+	for _, tt := range []struct {
+		name     string
+		siblings []*corev1.Pod
+		node     Verdict
+		want     bool
+	}{
+		{"only replica", []*corev1.Pod{pod}, VerdictKeep, false},
+		{"another is ready", []*corev1.Pod{pod, starting, ready}, VerdictKeep, false},
+		{"no other is ready", []*corev1.Pod{pod, starting}, VerdictKeep, true},
+		{"the ready one is lost, too", []*corev1.Pod{pod, ready}, VerdictEvict, true},
+	} {
+		if got := mayBeLastCopy(pod, tt.siblings, map[string]judgement{"n2": {verdict: tt.node}}); got != tt.want {
+			t.Errorf("%s: %t", tt.name, got)
+		}
+	}
+}

@@ -125,7 +125,7 @@ func strip(obj any) (any, error) {
 		return pod, nil
 	case *corev1.Node:
 		node := &corev1.Node{ObjectMeta: stripMeta(&o.ObjectMeta), Spec: corev1.NodeSpec{Taints: o.Spec.Taints}}
-		node.Labels = o.Labels
+		node.Labels, node.Spec.Unschedulable = o.Labels, o.Spec.Unschedulable
 		if c := nodeReady(o); c.Type != "" {
 			node.Status.Conditions = []corev1.NodeCondition{c}
 		}
@@ -171,7 +171,7 @@ func ownerOf(obj any) []string {
 	if !ok {
 		return nil
 	}
-	if owner := metav1.GetControllerOfNoCopy(pod); owner != nil {
+	if owner := partition.Owner(pod); owner != nil {
 		return []string{string(owner.UID)}
 	}
 	return nil

@@ -86,7 +86,21 @@ func isRecreated(claim *corev1.PersistentVolumeClaim, pod *corev1.Pod) bool {
 		return false
 	}
 	fromTemplate := podOwner.Kind == "StatefulSet" && strings.HasSuffix(claim.Name, "-"+pod.Name)
-	return fromTemplate || claimOwner != nil && claimOwner.UID == podOwner.UID
+	return fromTemplate || partition.IsCustom(podOwner) && claimOwner != nil && claimOwner.UID == podOwner.UID
+}
+
+// mayGiveUp reports whether a node's volumes are lost for good, as far as anybody can know. A node
+// that was drained is expected back. One that is not known may be about to join a restored cluster.
+func mayGiveUp(j judgement, node *corev1.Node) bool {
+	return j.verdict == VerdictRemove || j.lost && !j.once.lost.IsZero() && node != nil && !node.Spec.Unschedulable
+}
+
+// mayBeLastCopy reports whether a pod has siblings, none of which could give it its data back.
+func mayBeLastCopy(pod *corev1.Pod, siblings []*corev1.Pod, judged map[string]judgement) bool {
+	siblings = slices.DeleteFunc(siblings, func(p *corev1.Pod) bool { return p.UID == pod.UID })
+	return len(siblings) > 0 && !slices.ContainsFunc(siblings, func(p *corev1.Pod) bool {
+		return !isOver(p) && podReady(p).Status == corev1.ConditionTrue && judged[p.Spec.NodeName].verdict == VerdictKeep
+	})
 }
 
 // strandedClaim is a claim that a pod waits for because its volume is on a lost node.
@@ -124,36 +138,51 @@ func (k *keeper) tendStranded(ctx context.Context, pod *corev1.Pod, claim *corev
 	if claim.DeletionTimestamp != nil {
 		return
 	}
-	class, _ := k.view.classes.Get(volumehelpers.GetPersistentVolumeClaimClass(claim)) // it has none
-	mayRun := func(name string) bool { return !isGone(judged, name) && judged[name].once.lost.IsZero() }
-	where := strings.Join(lost, ", ")
-	if k.primary && startsEmpty(claim, class) && isRecreated(claim, pod) && !slices.ContainsFunc(lost, mayRun) {
-		k.giveUpClaim(ctx, pod, claim, where)
+	if k.givesUp(pod, claim, lost, judged) {
+		k.giveUpClaim(ctx, pod, claim, lost, judged)
 		return
 	}
-	command := fmt.Sprintf("kubectl delete pvc -n %s %s", claim.Namespace, claim.Name)
-	if !isRecreated(claim, pod) {
-		command += ", then create the claim again"
+	advice := fmt.Sprintf("to give the data up and start with an empty volume, run: kubectl delete pvc -n %s %s", claim.Namespace, claim.Name)
+	switch {
+	case k.cfg.Component != nil && !k.primary:
+		advice = "this side is not primary, so that node may be well"
+	case !isRecreated(claim, pod):
+		advice += ", then create the claim again"
 	}
-	k.warn(pod, "VolumeOnLostNode", fmt.Sprintf("The volume of claim %s is on %s, which is lost. The pod waits for that node. "+
-		"To give the data up and start with an empty volume, run: %s", claim.Name, where, command))
-	k.strandedLines = append(k.strandedLines, fmt.Sprintf("%s/%s waits for its volume on %s; to give the data up: %s", pod.Namespace, pod.Name, where, command))
+	why := fmt.Sprintf("waits for the volume of claim %s on the lost node %s; %s", claim.Name, strings.Join(lost, ", "), advice)
+	k.warn(pod, "VolumeOnLostNode", "The pod "+why)
+	k.strandedLines = append(k.strandedLines, pod.Namespace+"/"+pod.Name+" "+why)
 }
 
-func (k *keeper) giveUpClaim(ctx context.Context, pod *corev1.Pod, claim *corev1.PersistentVolumeClaim, where string) {
+// givesUp reports whether a claim is to be deleted without asking anybody.
+func (k *keeper) givesUp(pod *corev1.Pod, claim *corev1.PersistentVolumeClaim, lost []string, judged map[string]judgement) bool {
+	class, _ := k.view.classes.Get(volumehelpers.GetPersistentVolumeClaimClass(claim)) // it has none
+	if !k.primary || !startsEmpty(claim, class) || !isRecreated(claim, pod) {
+		return false
+	}
+	for _, name := range lost {
+		if node, _ := k.view.nodes.Get(name); !mayGiveUp(judged[name], node) {
+			return false
+		}
+	}
+	return !mayBeLastCopy(pod, k.view.podsOf(byOwner, string(partition.Owner(pod).UID)), judged)
+}
+
+func (k *keeper) giveUpClaim(ctx context.Context, pod *corev1.Pod, claim *corev1.PersistentVolumeClaim, lost []string, judged map[string]judgement) {
 	what, about := "give up claim", claim.Namespace+"/"+claim.Name
+	members := slices.DeleteFunc(slices.Clone(lost), func(name string) bool { return isGone(judged, name) })
 	k.work.do(ctx, job{
-		key: what + " " + about, node: where, version: string(claim.UID) + claim.ResourceVersion, pool: k.work.pods,
+		key: what + " " + about, node: lost[0], version: string(claim.UID) + claim.ResourceVersion, pool: k.work.pods,
 		run: func(ctx context.Context) error {
-			err := k.cfg.Component.Confirm(ctx)
+			err := k.confirmFenced(ctx, members...)
 			if err == nil {
 				err = k.client.CoreV1().PersistentVolumeClaims(claim.Namespace).Delete(ctx, claim.Name, metav1.DeleteOptions{
 					Preconditions: &metav1.Preconditions{UID: &claim.UID, ResourceVersion: &claim.ResourceVersion},
 				})
 			}
 			if err == nil {
-				k.events.Eventf(pod, corev1.EventTypeWarning, "VolumeGivenUp", "Claim %s was deleted because its volume is on %s, which is lost, and %s is %s.",
-					claim.Name, where, partition.OnNodeLoss, partition.StartEmpty)
+				k.events.Eventf(pod, corev1.EventTypeWarning, "VolumeGivenUp", "Claim %s was deleted because its volume is on the lost node %s and %s is %s.",
+					claim.Name, strings.Join(lost, ", "), partition.OnNodeLoss, partition.StartEmpty)
 			}
 			return k.said(what, about, err)
 		},

@@ -90,12 +90,15 @@ func OfMeta(pod metav1.Object, hasClaims bool) Policy {
 	if owner == nil {
 		return Everywhere
 	}
-	group := schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind).Group
-	custom := !slices.Contains([]string{"", "apps", "batch"}, group)
-	if owner.Kind == "StatefulSet" || owner.Kind == "Job" || custom && hasClaims {
+	if owner.Kind == "StatefulSet" || owner.Kind == "Job" || IsCustom(owner) && hasClaims {
 		return Once
 	}
 	return Everywhere
+}
+
+// IsCustom reports whether an owner is no built-in workload.
+func IsCustom(owner *metav1.OwnerReference) bool {
+	return !slices.Contains([]string{"", "apps", "batch"}, schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind).Group)
 }
 
 // Owner returns an object's controller or, as not all operators mark one, its first owner.
