@@ -60,9 +60,9 @@ are removed, the rest runs StatefulSets and Jobs again, however few are left.
 
 A living member is left alone, since moot leave on it moves its pods away first.
 With --force it is locked out at once, for one that you no longer trust; its pods
-are started elsewhere. Its fence stops those that must not run twice; the others
-run on until the machine is switched off or moot reset is run on it. What its disk
-holds also opens doors that this does not close: run moot keys rotate afterwards.`,
+are started elsewhere. They may run on there until the machine is switched off or
+moot reset is run on it. What its disk holds also opens doors that this does not
+close: run moot keys rotate afterwards.`,
 		Example: `  sudo moot remove n3
   sudo moot remove n2 n3        # both are off for good
   sudo moot remove --force n3   # it was stolen while it ran`,
