@@ -130,6 +130,7 @@ func TestMembers(t *testing.T) {
 	who.set(sched.NodeAlive, "n3")
 	await(t, "n3 without taint", func(ctx context.Context) bool { return !tainted(ctx, t, p, "n3", "moot.local/member-away") })
 
+	checkPolicyChanges(t, p, "other")
 	checkDeath(t, p, who)
 	startJob(t, p, "job", 3)
 	checkMajority(t, p, who)

@@ -149,6 +149,7 @@ func TestTerms(t *testing.T) {
 	checkSchemas(t, p)
 	checkUsage(t, p)
 	checkCustomResource(t, p)
+	checkCustomOwner(t, p)
 	checkProtobufIsRead(t, p)
 	checkLargeObjects(t, p)
 	checkFollower(t, p)
