@@ -15,7 +15,7 @@ CONTAINERD := v2.4.2
 TESTBED := bin/testbed
 
 # Packages that build without k8s.io/kubernetes: quick to test, fit for -race.
-PURE := ./ebpf/... ./gossip ./gossip/crdt/... ./gossip/term ./gossip/history ./gossip/store/... ./gossip/etcd ./gossip/etcd/difftest/... ./node/join/... ./node/backup/... ./node/pki/... ./node/failover
+PURE := ./ebpf/... ./gossip ./gossip/crdt/... ./gossip/term ./gossip/history ./gossip/store/... ./gossip/etcd ./gossip/etcd/difftest/... ./node/join/... ./node/backup/... ./node/pki/... ./node/failover ./gossip/primary ./node/witness
 FUZZTIME ?= 20s
 NODES ?= 3
 SIM ?= 3,5,10,50
@@ -95,7 +95,7 @@ race: ## the pure packages under the race detector (needs a C compiler)
 	CGO_ENABLED=1 $(GO) test -race -count=1 -timeout 30m $(PURE)
 
 fuzz: ## each fuzz target for FUZZTIME
-	@for pkg in $$($(GO) list ./gossip/... ./node/join/... ./node/backup/... ./node/pki/...); do \
+	@for pkg in $$($(GO) list ./gossip/... ./node/join/... ./node/backup/... ./node/pki/... ./node/witness); do \
 		for target in $$($(GO) test -list '^Fuzz' $$pkg | grep '^Fuzz'); do \
 			echo "$$pkg $$target"; \
 			$(GO) test -run '^$$' -fuzz "^$$target$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 100x $$pkg || exit 1; \

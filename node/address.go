@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/mootkube/moot/node/address"
-	"github.com/mootkube/moot/node/join"
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 // savedNodeIPs are the addresses of the last start, none when there was none.
@@ -38,7 +38,7 @@ func (c *Config) saveNodeIPs(ips []netip.Addr) error {
 	if have, err := os.ReadFile(c.nodeIPFile()); err == nil && string(have) == text {
 		return nil
 	}
-	if err := join.ReplaceFile(c.nodeIPFile(), []byte(text)); err != nil {
+	if err := atomicfile.Write(c.nodeIPFile(), []byte(text), 0o600); err != nil {
 		return fmt.Errorf("keep node addresses: %w", err)
 	}
 	return nil

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/mootkube/moot/node/atomicfile"
 	"github.com/mootkube/moot/node/backup"
 	"github.com/mootkube/moot/node/pki/rotation"
 )
@@ -152,7 +153,7 @@ func (c Client) Backup(ctx context.Context, path string, progress func(int64)) (
 		err = errors.Join(err, removeErr)
 	}
 	if err == nil {
-		err = syncDir(filepath.Dir(path))
+		err = atomicfile.SyncDir(filepath.Dir(path))
 	}
 	return summary, err
 }
@@ -286,12 +287,4 @@ func (c Client) do(ctx context.Context, method, path string, body io.Reader) (*h
 		return nil, errors.New("the daemon does not know this request; if it runs an older version than this command, restart it")
 	}
 	return nil, fmt.Errorf("ask the daemon: %s: %s", resp.Status, bytes.TrimSpace(text))
-}
-
-func syncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/mootkube/moot/node/atomicfile"
 	"github.com/mootkube/moot/node/failover"
 	"github.com/mootkube/moot/node/join"
 )
@@ -73,7 +74,7 @@ func (n *Node) keepServers(ctx context.Context, r *replica) error {
 	if held, err := os.ReadFile(file); err == nil && bytes.Equal(held, data) {
 		return nil
 	}
-	if err := join.ReplaceFile(file, data); err != nil {
+	if err := atomicfile.Write(file, data, 0o600); err != nil {
 		return fmt.Errorf("keep the addresses of API servers: %w", err)
 	}
 	return nil

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 
 	"github.com/mootkube/moot/gossip/crdt"
+	"github.com/mootkube/moot/node/atomicfile"
 	"github.com/mootkube/moot/node/join"
 )
 
@@ -88,7 +89,7 @@ func (c *Config) saveMembership(m *membership) error {
 	if err != nil {
 		return fmt.Errorf("encode membership: %w", err)
 	}
-	if err := join.ReplaceFile(c.membershipFile(), append(data, '\n')); err != nil {
+	if err := atomicfile.Write(c.membershipFile(), append(data, '\n'), 0o600); err != nil {
 		return fmt.Errorf("keep membership: %w", err)
 	}
 	return nil

@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 // machineFile holds the secret by which the register knows a data directory
@@ -34,7 +36,7 @@ func Machine(dataDir string) (Secret, error) {
 		return "", fmt.Errorf("draw the machine's secret: %w", err)
 	}
 	secret := hex.EncodeToString(random)
-	if err := ReplaceFile(path, []byte(secret+"\n")); err != nil {
+	if err := atomicfile.Write(path, []byte(secret+"\n"), 0o600); err != nil {
 		return "", fmt.Errorf("keep the machine's secret: %w", err)
 	}
 	return Secret(secret), nil

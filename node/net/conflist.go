@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 // What the network and its plugin are called in CNI's terms, and the version of
@@ -85,29 +87,12 @@ func replaceFile(path string, data []byte) error {
 	// written or renamed, and complains when there is nothing to load. So the
 	// content is written elsewhere, and the last rename is within the directory.
 	hidden := filepath.Join(dir, ".moot-cni")
-	err = writeVia(filepath.Dir(dir), hidden, data)
+	err = atomicfile.CopyVia(filepath.Dir(dir), hidden, bytes.NewReader(data), 0o644)
 	if errors.Is(err, syscall.EXDEV) {
-		err = writeVia(dir, hidden, data)
+		err = atomicfile.Write(hidden, data, 0o644)
 	}
 	if err == nil {
 		err = os.Rename(hidden, path)
-	}
-	return err
-}
-
-// writeVia makes path hold data by way of a temporary file in dir.
-func writeVia(dir, path string, data []byte) error {
-	tmp, err := os.CreateTemp(dir, ".moot-cni-")
-	if err != nil {
-		return err
-	}
-	_, err = tmp.Write(data)
-	err = errors.Join(err, tmp.Chmod(0o644), tmp.Sync(), tmp.Close())
-	if err == nil {
-		err = os.Rename(tmp.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(tmp.Name())
 	}
 	return err
 }

@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 const (
@@ -172,5 +174,5 @@ func InstallPending(dir string) error {
 	if err := Import(dir, m); err != nil {
 		return err
 	}
-	return errors.Join(os.Remove(path), syncDir(dir))
+	return errors.Join(os.Remove(path), atomicfile.SyncDir(dir))
 }

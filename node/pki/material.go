@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 // Material is what all members of a cluster share: its authorities, its service
@@ -175,7 +177,7 @@ func Import(dir string, m Material) error {
 	if err := os.Remove(joining); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("import cluster keys: %w", err)
 	}
-	if err := syncDir(dir); err != nil {
+	if err := atomicfile.SyncDir(dir); err != nil {
 		return fmt.Errorf("import cluster keys: %w", err)
 	}
 	return nil

@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 // Directories are those outside of its own that a node may make or add to, with
@@ -40,7 +42,7 @@ func ListDirectories(dirs ...string) (Directories, error) {
 func (d Directories) Record(file string) error {
 	data, err := json.MarshalIndent(d, "", "  ")
 	if err == nil {
-		err = replaceFile(file, append(data, '\n'))
+		err = atomicfile.Write(file, append(data, '\n'), 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("record what is on the machine: %w", err)

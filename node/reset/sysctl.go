@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 const procSys = "/proc/sys"
@@ -55,16 +57,7 @@ func recordSysctls(root, file string, wanted map[string]string) error {
 	if err != nil {
 		return fmt.Errorf("record kernel settings: %w", err)
 	}
-	return replaceFile(file, append(data, '\n'))
-}
-
-// replaceFile writes a file so that it is there whole or not at all.
-func replaceFile(path string, data []byte) error {
-	temporary := path + ".new"
-	if err := os.WriteFile(temporary, data, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(temporary, path)
+	return atomicfile.Write(file, append(data, '\n'), 0o600)
 }
 
 func readSettings(file string) (map[string]setting, error) {

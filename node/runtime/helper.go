@@ -13,6 +13,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 // make build puts the small helper binary here, gzipped. go install has only
@@ -78,40 +80,10 @@ func installHelper(dir string, sum [sha256.Size]byte, content io.Reader) (string
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return "", fmt.Errorf("create helper directory: %w", err)
 	}
-	if err := writeExecutable(path, content); err != nil {
+	if err := atomicfile.Copy(path, content, 0o755); err != nil {
 		return "", fmt.Errorf("write helper binary: %w", err)
 	}
 	return path, nil
-}
-
-// writeExecutable replaces path in one step, after its content is on disk.
-func writeExecutable(path string, from io.Reader) (err error) {
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-*")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(f.Name()))
-		}
-	}()
-	_, err = io.Copy(f, from)
-	err = errors.Join(err, f.Chmod(0o755), f.Sync(), f.Close())
-	if err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // installPlugin puts the helper among the network plugins, under its own name:
@@ -144,7 +116,7 @@ func installPlugin(helper, dir string) error {
 		return fmt.Errorf("install network plugin: %w", err)
 	}
 	defer func() { _ = f.Close() }()
-	if err := writeExecutable(path, f); err != nil {
+	if err := atomicfile.Copy(path, f, 0o755); err != nil {
 		return fmt.Errorf("install network plugin: %w", err)
 	}
 	return nil
