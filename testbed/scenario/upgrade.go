@@ -61,7 +61,7 @@ func (b *Bed) Upgrade(ctx context.Context) error {
 	u.log.field("shared-0", "late", "alone") // to be found from its return on
 	return inTurn(ctx, u.returnLate, u.eachSeesOthers, u.nothingMissing,
 		func(ctx context.Context) error { return u.upgradeNode(ctx, u.late) },
-		u.oneHistory, u.nothingMissing, u.restoreOlder)
+		u.oneHistory, u.component(all...), u.nothingMissing, u.restoreOlder)
 }
 
 // inTurn does one step after the other until one fails.
