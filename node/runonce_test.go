@@ -69,7 +69,7 @@ func TestRunOnceSettings(t *testing.T) {
 		{RunOnceConfig{WitnessToken: token}, "goes with --witness"},
 		{RunOnceConfig{Witness: "https://192.0.2.30/", WitnessToken: token}, "HOST:PORT"},
 		{RunOnceConfig{Lease: time.Second}, "--run-lease 1s"},
-		{RunOnceConfig{FenceReset: "/dev/watchdog-missing"}, "no such device"},
+		{RunOnceConfig{FenceReset: "/dev/watchdog99"}, "no such device"},
 	} {
 		if tt.c.Lease == 0 {
 			tt.c.Lease = defaultRunLease

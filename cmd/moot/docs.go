@@ -43,6 +43,7 @@ var exampleValues = map[string]string{
 	"token-file":         "/etc/moot/token",
 	"tie-breaker":        "leader",
 	"witness":            "192.0.2.30",
+	"witness-token":      "TOKEN",
 	"witness-token-file": "/etc/moot/witness-token",
 	"tls-san":            "[api.example.org]",
 	"cgroup-root":        "/pods",
@@ -65,7 +66,7 @@ func exampleConfig() string {
 # sudo moot check --config FILE finds mistakes.
 `)
 	flags.VisitAll(func(f *pflag.Flag) {
-		if f.Name == "config" || f.Name == "token" || f.Name == "witness-token" { // secrets belong in files of their own
+		if f.Name == "config" || f.Name == "token" { // token-file keeps the secret out of this file
 			return
 		}
 		value, ok := exampleValues[f.Name]
