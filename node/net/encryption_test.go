@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -341,80 +340,44 @@ func TestAnotherProgramHasThePort(t *testing.T) {
 	s.all("port free")
 }
 
-// TestKeyChangesWithoutLoss sends packets all the while.
-func TestKeyChangesWithoutLoss(t *testing.T) {
+// TestPacketsWaitForNewKey changes a node's key and sends packets before the peer knows it.
+// No other packets are in flight: WireGuard may drop those when a peer is replaced.
+func TestPacketsWaitForNewKey(t *testing.T) {
 	s := newEncrypted(t)
+	s.listen("p1")
 	s.listen("p2")
 	s.settle(encrypted)
-	const packets = 400
-	var lost []int
-	var sent atomic.Int64
-	changes, changed := make(chan string, packets), make(chan struct{})
-	go func() {
-		defer close(changed)
-		for name := range changes {
-			a := s.nodes[name]
-			key, err := wireguard.NewKey(KeyFile(a.cfg.KeyDir))
-			if err == nil {
-				err = s.in(name, func() error { return a.encryptor.device.SetKey(key) })
-			}
-			if err != nil {
-				t.Error(err)
-			}
-			// The others hear of it a moment later, when the node has greeted them in vain. Two
-			// that greet each other at the same time wait for five seconds.
-			for before := sent.Load(); sent.Load() < before+3; {
-				runtime.Gosched()
-			}
-			s.connect()
-		}
-	}()
-	err := s.in("p1", func() error {
-		conn, err := stdnet.Dial("udp", netip.AddrPortFrom(s.pod("p2", false), 7).String())
-		if err != nil {
+	for _, round := range []struct{ node, from, to string }{{"n1", "p1", "p2"}, {"n2", "p2", "p1"}} {
+		var conn stdnet.Conn
+		err := s.in(round.from, func() (err error) {
+			conn, err = stdnet.Dial("udp", netip.AddrPortFrom(s.pod(round.to, false), 7).String())
 			return err
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
-		defer func() { _ = conn.Close() }()
-		answered := map[int]bool{}
-		got := make(chan struct{})
-		go func() {
-			defer close(got)
-			buf := make([]byte, 8)
-			for len(answered) < packets {
-				_ = conn.SetReadDeadline(time.Now().Add(5 * time.Second))
-				n, err := conn.Read(buf)
-				if err != nil {
-					return
-				}
-				answered[int(binary.BigEndian.Uint32(buf[:n]))] = true
-			}
-		}()
-		tick := time.NewTicker(5 * time.Millisecond)
-		defer tick.Stop()
+		t.Cleanup(func() { _ = conn.Close() })
+		a := s.nodes[round.node]
+		key, err := wireguard.NewKey(KeyFile(a.cfg.KeyDir))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := s.in(round.node, func() error { return a.encryptor.device.SetKey(key) }); err != nil {
+			t.Fatal(err)
+		}
+		const packets = 10
 		for i := range packets {
-			<-tick.C
-			if i%100 == 50 {
-				changes <- []string{"n1", "n2"}[i/100%2]
-			}
-			if _, err := conn.Write(binary.BigEndian.AppendUint32(nil, uint32(i))); err != nil {
-				return err
-			}
-			sent.Add(1)
-		}
-		<-got
-		for i := range packets {
-			if !answered[i] {
-				lost = append(lost, i)
+			if _, err := conn.Write([]byte{byte(i)}); err != nil {
+				t.Fatal(err)
 			}
 		}
-		return nil
-	})
-	close(changes)
-	<-changed
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(lost) > 0 {
-		t.Errorf("%d of %d packets were lost: %v", len(lost), packets, lost)
+		s.connect()
+		_ = conn.SetReadDeadline(time.Now().Add(time.Minute)) // a failed handshake is repeated after 5 s
+		buf := make([]byte, 8)
+		for answered := map[byte]bool{}; len(answered) < packets; answered[buf[0]] = true {
+			if _, err := conn.Read(buf); err != nil {
+				t.Fatalf("new key on %s: %d of %d packets were answered: %v", round.node, len(answered), packets, err)
+			}
+		}
 	}
 }
