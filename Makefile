@@ -30,20 +30,20 @@ ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join
 .PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
 
-help: ## print this
+help: ## list the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 20
 
-# What needs root says so before it builds for minutes.
+# Targets that need root fail early, before a long build.
 root:
 	@[ "$$(id -u)" = 0 ] || { echo "this needs root: sudo make $(MAKECMDGOALS)" >&2; exit 1; }
 
-# What sudo made in bin belongs to the owner of the clone, who may go on without sudo.
+# Give bin back to the owner of the clone after sudo, so that later builds work without it.
 OWN_BIN = @[ "$$(id -u)" != 0 ] || chown -hR --reference=Makefile bin
 
-deps: ## install what the host lacks through its package manager, and say so
+deps: ## install missing host packages with the system's package manager
 	@testbed/host-packages
 
-build: shim ## build bin/moot, and what the testbed needs
+build: shim ## build bin/moot and the testbed's binaries
 	@mkdir -p bin
 	@GO="$(GO)" cmd/build bin/moot -ldflags '-s -w' ./cmd/moot
 	@GO="$(GO)" cmd/build $(TESTBED) ./cmd/testbed
@@ -52,7 +52,7 @@ build: shim ## build bin/moot, and what the testbed needs
 	@ln -sfn moot bin/kubectl
 	$(OWN_BIN)
 
-shim: ## build the second binary (containerd shim, CNI plugin), which bin/moot carries
+shim: ## build the second binary (containerd shim, CNI plugin), which bin/moot embeds
 	@GO="$(GO)" node/runtime/embedded/build
 
 $(TOOLS)/nfpm-$(NFPM):
@@ -60,11 +60,11 @@ $(TOOLS)/nfpm-$(NFPM):
 	GOBIN=$(TOOLS) $(GO) install github.com/goreleaser/nfpm/v2/cmd/nfpm@$(NFPM)
 	@mv $(TOOLS)/nfpm $@
 
-packages: build $(TOOLS)/nfpm-$(NFPM) ## write .deb, .rpm and .tar.gz for ARCH to bin/packages; with GOFLAGS=-trimpath, the same bytes from any directory
+packages: build $(TOOLS)/nfpm-$(NFPM) ## write .deb, .rpm and .tar.gz for ARCH to bin/packages; reproducible with GOFLAGS=-trimpath
 	@ARCHES='$(ARCH)' GO='$(GO)' NFPM=$(TOOLS)/nfpm-$(NFPM) packages/build
 	$(OWN_BIN)
 
-generate: ## generate code that is committed
+generate: ## regenerate the committed generated code
 	$(GO) generate ./...
 
 fmt: ## format the code
@@ -76,25 +76,25 @@ $(TOOLS)/golangci-lint-$(GOLANGCI_LINT):
 	@mv $(TOOLS)/golangci-lint $@
 	$(OWN_BIN)
 
-lint: $(TOOLS)/golangci-lint-$(GOLANGCI_LINT) ## check the code's form and its import table
+lint: $(TOOLS)/golangci-lint-$(GOLANGCI_LINT) ## check formatting and run the linters
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); exit 1; }
 	$< run ./...
 
-test: root deps build unit e2e ## build, then every test: unit, storage suite, differential, end to end
+test: root deps build unit e2e ## build, then run all tests: unit, storage suite, differential, end to end (root)
 
 # The testbed looks for leaks on the whole machine, so its tests run alone.
-unit: shim ## tests that need no cluster
+unit: shim ## run the tests that need no cluster
 	$(GO) test -count=1 -timeout 30m $$($(GO) list ./... | grep -v testbed)
 	$(GO) test -count=1 -timeout 30m -p 1 $$($(GO) list ./... | grep testbed | grep -v '/testbed/e2e')
 
-e2e: ## one node, then a cluster of three, end to end (root)
+e2e: ## run the end-to-end tests on one node and on three (root)
 	$(GO) test -count=1 -timeout 40m -p 1 ./testbed/e2e/...
 
-race: ## the pure packages under the race detector (needs a C compiler)
+race: ## test the packages that build without Kubernetes with the race detector (needs a C compiler)
 	@command -v $$($(GO) env CC) >/dev/null || { echo "this needs a C compiler: sudo apt install gcc libc6-dev" >&2; exit 1; }
 	CGO_ENABLED=1 $(GO) test -race -count=1 -timeout 30m $(PURE)
 
-fuzz: ## each fuzz target for FUZZTIME
+fuzz: ## run each fuzz target for FUZZTIME
 	@for pkg in $$($(GO) list ./gossip/... ./node/join/... ./node/backup/... ./node/pki/... ./node/witness); do \
 		for target in $$($(GO) test -list '^Fuzz' $$pkg | grep '^Fuzz'); do \
 			echo "$$pkg $$target"; \
@@ -102,111 +102,111 @@ fuzz: ## each fuzz target for FUZZTIME
 		done; \
 	done
 
-bench: root deps build ## the rows of docs/BENCHMARKS.md (root)
+bench: root deps build ## measure one node, the etcd API and the build for docs/BENCHMARKS.md (root)
 	@docs/bench
 
-bench-services: ## connections through 1 to 30,000 Services, endpoints changed: eBPF, nftables, iptables, none (root, 30 minutes)
+bench-services: ## measure connections and endpoint changes with 1 to 30,000 Services: eBPF, nftables, iptables, direct (root, 30 minutes)
 	$(GO) run ./node/net/proxy/bench
 
-bench-nodeport: ## packets a second through a NodePort: eBPF, nftables, iptables (root)
+bench-nodeport: ## measure packets per second through a NodePort: eBPF, nftables, iptables (root)
 	$(GO) test ./ebpf -run '^$$' -bench NodePort -benchtime 9x
 
-sim: sim-model sim-once ## the model's check, then clusters of SIM nodes on a simulated network: times, traffic, memory
+sim: sim-model sim-once ## run the model checks, then simulate clusters of SIM nodes: times, traffic, memory
 	MOOT_SIM=$(SIM) $(GO) test -count=1 -timeout 3h -v -run 'TestScale$$' ./gossip/simulate
 
-sim-model: ## every state that 2 to 4 nodes reach by the protocol of terms (15 minutes, 3.5 GB of memory)
+sim-model: ## model-check the term protocol with 2 to 4 nodes (15 minutes, 3.5 GB of memory)
 	MOOT_MODEL=1 $(GO) test -count=1 -timeout 3h -v -run 'Long$$' ./gossip/simulate/model
 
-sim-once: ## every state that 2 to 4 nodes reach by the protocol of the primary component (1 minute, 2 GB of memory)
+sim-once: ## model-check the primary component protocol with 2 to 4 nodes (1 minute, 2 GB of memory)
 	MOOT_MODEL=1 $(GO) test -count=1 -timeout 1h -v -run 'Long$$' ./gossip/simulate/once
 
-sim-objects: ## what OBJECTS objects of 1 KB (1000,10000 ...) cost a node of simulated clusters of SIM nodes
+sim-objects: ## measure the cost of OBJECTS objects of 1 KB (1000,10000 ...) in simulated clusters of SIM nodes
 	MOOT_SIM=$(SIM) MOOT_OBJECTS=$(OBJECTS) $(GO) test -count=1 -timeout 3h -v -run 'TestObjects$$' ./gossip/simulate
 
-sim-hours: ## real members in simulated time: faults for HOURS node-hours, and 50 clusters that fall into parts (100 hours take one)
+sim-hours: ## run real members in simulated time: HOURS node-hours of faults, and 50 partitioned clusters (about an hour)
 	MOOT_HOURS=$(HOURS) MOOT_SEEDS=50 $(GO) test -count=1 -timeout 24h -v ./gossip/simulate/hours
 
 compare: root deps build ## Moot, upstream Kubernetes and Docker Swarm under the same load and faults (root, 25 minutes and the build of upstream)
 	@testbed/compare/run
 
-conformance: root build ## upstream's conformance suite, unmodified, on three nodes (root, an hour)
+conformance: root build ## run Kubernetes' conformance suite on three nodes (root, an hour)
 	testbed/conformance/run
 
-charts: root build ## helm, metrics-server, cert-manager, Prometheus operator, unmodified, under faults (root, 15 minutes and their builds)
+charts: root build ## test Helm, metrics-server, cert-manager and the Prometheus operator under faults (root, 15 minutes plus builds)
 	testbed/charts/run
 
-vm: root build ## boot a stock Debian 12 under software emulation and try a node in it (root, 20 minutes)
+vm: root build ## test a node on stock Debian 12 under QEMU (root, 20 minutes)
 	testbed/vm/boot --install
 
-verify-kernels: ## load every eBPF program on SUITES' stock kernels under QEMU and try it there (root, half an hour)
+verify-kernels: ## test every eBPF program on the stock kernels of SUITES under QEMU (root, 30 minutes)
 	GO="$(GO)" testbed/vm/kernels --install $(SUITES)
 
 bin/accept: build
 	@$(GO) build -o $@ ./testbed/accept
 
-accept: root $(ACCEPT) ## all accept-… targets, one after the other (root, five hours)
+accept: root $(ACCEPT) ## run all accept-… targets (root, five hours)
 
-accept-up: up ## what make up gives: 3 nodes, the demo on them, equal digests; and down (root)
+accept-up: up ## make up starts 3 nodes with the demo and equal digests; make down removes them (root)
 	@$(TESTBED) exec n2 -- kubectl get nodes,pods -o wide && $(TESTBED) exec n3 -- moot status; \
 		held=$$?; $(TESTBED) down && exit $$held
 
 accept-watch: bin/accept ## 5 nodes: a change through n4 is seen by a watch on n1; equal digests (root)
 	bin/accept watch
 
-accept-keep: bin/accept ## keys rotated under writes; backup into the living and a new cluster (root)
+accept-keep: bin/accept ## key rotation under writes; restoring a backup into the running cluster and into a new one (root)
 	bin/accept keep
 
-accept-roam: bin/accept ## clients moved between nodes hundreds of times under load miss nothing (root)
+accept-roam: bin/accept ## clients that switch nodes hundreds of times under load miss no change (root)
 	bin/accept roam
 
-accept-outage: bin/accept ## crash 4 of 5, the leader first: the last one serves; all come back (root)
+accept-outage: bin/accept ## 4 of 5 nodes crash, the leader first: the last one serves, and all return (root)
 	bin/accept outage
 
-accept-majority: bin/accept ## of 3 and of 5 nodes all but one crash at once: the last one runs everything (root)
+accept-majority: bin/accept ## all but one of 3 or 5 nodes crash at once: the last one takes over (root)
 	bin/accept majority
 
-accept-asleep: bin/accept ## nodes paused for a minute, all and then the leader: nothing moves when they wake up (root)
+accept-asleep: bin/accept ## all nodes, then only the leader, pause for a minute: no pod moves when they resume (root)
 	bin/accept asleep
 
-accept-cut: bin/accept ## cut 2|3 for a minute, edit on both sides, heal: merged, losses listed (root)
+accept-cut: bin/accept ## a 2|3 partition for a minute, with edits on both sides: they merge, and conflicts are listed (root)
 	bin/accept cut
 
-accept-join: bin/accept ## a new machine takes over 100,000 objects of 5 KB, and serves them (root)
+accept-join: bin/accept ## a new node copies 100,000 objects of 5 KB and serves them (root)
 	bin/accept join
 
 accept-chaos: bin/accept ## kills and crashes under write load for MOOT_SOAK, 30m by default (root)
 	bin/accept chaos
 
-accept-failover: bin/accept ## a dead node's pods elsewhere; the next leader's first action (root)
+accept-failover: bin/accept ## time until a dead node's pods run elsewhere, and until the next leader acts (root)
 	bin/accept failover
 
-accept-blink: bin/accept ## a pause of a second and restarts of the daemon move nothing (root)
+accept-blink: bin/accept ## a one-second pause and daemon restarts move no pod (root)
 	bin/accept blink
 
-accept-offline: bin/accept ## all but one down, that one boots with no network: pods and kubectl (root)
+accept-offline: bin/accept ## one node boots without a network while the others are down: pods and kubectl work (root)
 	bin/accept offline
 
-accept-putback: bin/accept ## a disk led back to a snapshot, and writes alone: nothing is missing (root)
+accept-putback: bin/accept ## a node is restored from a disk snapshot and writes alone: no write is lost (root)
 	bin/accept putback
 
-accept-services: bin/accept ## Services of every kind, from pods, nodes and outside: answers, spread, policies (root)
+accept-services: bin/accept ## all kinds of Services, from pods, nodes and outside: answers, distribution, traffic policies (root)
 	bin/accept services
 
-accept-pool: bin/accept ## Services at addresses of a pool, from outside, while the nodes that announce them fail (root)
+accept-pool: bin/accept ## pool addresses answer from outside while the announcing nodes fail (root)
 	bin/accept pool
 
-accept-pool-nft: bin/accept ## the same, with kube-proxy in place of eBPF (root)
+accept-pool-nft: bin/accept ## the same, with kube-proxy instead of eBPF (root)
 	bin/accept pool-nft
 
-accept-cloud: bin/accept ## with a cloud controller manager, nodes get what their cloud knows of them, and go with their machines (root)
+accept-cloud: bin/accept ## a cloud controller manager initialises Nodes, and deletes them with their machines (root)
 	@GO="$(GO)" cmd/build bin/cloud-controller-manager -ldflags '-s -w' ./testbed/cloud/controller-manager
 	@$(GO) build -o bin/cloud-fake ./testbed/cloud/fake
 	bin/accept cloud
 
-accept-machines: bin/accept ## a machine is ordered for a pod that has no place, and removed when it is idle (root)
+accept-machines: bin/accept ## a machine is ordered for an unschedulable pod, and deleted when idle (root)
 	bin/accept machines
 
-accept-runtime: bin/accept ## nodes use Debian's containerd and the newest one in place of the daemon's own (root, Debian)
+accept-runtime: bin/accept ## nodes use Debian's containerd and the newest one instead of the built-in one (root, Debian)
 	@install -D node/runtime/pause/pause-$$($(GO) env GOARCH) bin/pause
 	GOBIN=$(CURDIR)/bin/containerd-2 $(GO) install $(addprefix github.com/containerd/containerd/v2/cmd/containerd,@$(CONTAINERD) -shim-runc-v2@$(CONTAINERD))
 	@mkdir -p bin/containerd-debian && cd bin/containerd-debian && apt-get download containerd containernetworking-plugins && \
@@ -214,34 +214,34 @@ accept-runtime: bin/accept ## nodes use Debian's containerd and the newest one i
 		dpkg-deb --fsys-tarfile containernetworking-plugins_*.deb | tar -x --strip-components=4 ./usr/lib/cni/loopback && rm *.deb
 	bin/accept runtime
 
-accept-drop: bin/accept ## connections every 10 ms under restarts, kills, crashes: which fail, for how long (root)
+accept-drop: bin/accept ## count the connections that fail during restarts, kills and crashes (root)
 	bin/accept drop
 
-accept-names: bin/accept ## DNS names of every kind from every node; the dead and those cut off are left out (root)
+accept-names: bin/accept ## all kinds of DNS names from every node; answers omit dead and partitioned nodes (root)
 	bin/accept names
 
-accept-traces: bin/accept ## eBPF programs, maps and links of the machine before and after a cluster (root)
+accept-traces: bin/accept ## a cluster leaves no eBPF programs, maps or links behind (root)
 	bin/accept traces
 
-accept-hosts: bin/accept ## a machine with ufw, firewalld, nftables rules: reload, new address, reset: as it was (root)
+accept-hosts: bin/accept ## a host with ufw, firewalld and nftables rules: reload, new address, clean reset (root)
 	bin/accept hosts
 
-accept-addresses: bin/accept ## nodes get other addresses, all at once or one that runs; a second card (root)
+accept-addresses: bin/accept ## node addresses change, all at once or on a running node; a second interface (root)
 	bin/accept addresses
 
-accept-removed: bin/accept ## a member that is removed while it lives is locked out with all that it has (root)
+accept-removed: bin/accept ## a live member is removed, and all its credentials are refused (root)
 	bin/accept removed
 
-accept-rotate: bin/accept ## all keys are replaced under load and under faults; no old one works afterwards (root)
+accept-rotate: bin/accept ## all keys are replaced under load and faults; the old ones stop working (root)
 	bin/accept rotate
 
 accept-stranger: bin/accept ## port scan, garbage, replay, no token: nothing leaks or crashes (root)
 	bin/accept stranger
 
-accept-consistency: bin/accept ## clients on all nodes are answered as by one etcd, for MOOT_SOAK, while leaders fail (root)
+accept-consistency: bin/accept ## clients on all nodes get the answers of a single etcd while leaders fail, for MOOT_SOAK (root)
 	bin/accept consistency
 
-accept-together: bin/accept ## clients at the same moment through 3 nodes, Helm among them, are answered as by one etcd (root)
+accept-together: bin/accept ## concurrent clients on 3 nodes, including Helm, get the answers of a single etcd (root)
 	GOBIN=$(CURDIR)/bin $(GO) install -ldflags '-s -w' helm.sh/helm/v4/cmd/helm@$$(sed -n 's/^HELM=//p' testbed/charts/build)
 	bin/accept together
 
@@ -257,13 +257,13 @@ accept-once: bin/accept ## StatefulSets and Jobs move in a partition and after a
 accept-once-etcd: bin/accept ## an etcd StatefulSet loses nodes, and its pods run elsewhere within 20 s; local volumes (root)
 	bin/accept once-etcd
 
-accept-once-two: bin/accept ## two nodes with a witness, and with each other tie-breaker (root)
+accept-once-two: bin/accept ## two nodes with a witness, and with the other tie-breakers (root)
 	bin/accept once-two
 
 accept-once-more: bin/accept ## partition policies, restarts that disturb no pod, a reset by the fence, five nodes shrink to one (root)
 	bin/accept once-more
 
-accept-once-rounds: bin/accept ## no identity runs twice or stays down in 200 rounds of random faults (root, two hours, resumes)
+accept-once-rounds: bin/accept ## no pod runs twice or stays down in 200 rounds of random faults (root, two hours, resumable)
 	bin/accept once-rounds --progress bin/once-rounds.progress
 	@rm bin/once-rounds.progress
 
@@ -281,7 +281,7 @@ bin/older/%:
 chaos: root deps build ## watch a cluster survive the loss of its leader, of most nodes and of a link, under load (root, 4 minutes)
 	$(TESTBED) run chaos --page chaos.html
 
-scenarios: root build ## all scenarios of testbed run (root, 15 minutes)
+scenarios: root build ## run all scenarios of testbed run (root, 15 minutes)
 	$(TESTBED) run --all
 
 accept-packages: ## install, upgrade, remove and purge the package in Debian 12 and 13 under systemd, with a pod (root)
@@ -293,7 +293,7 @@ up: root deps build ## start a cluster in network namespaces, with a small web a
 	$(TESTBED) up --nodes $(NODES)
 	$(TESTBED) demo
 
-down: ## end the cluster and leave nothing behind (root)
+down: ## stop the cluster and remove everything that it created (root)
 	$(TESTBED) down
 
 demo: ## deploy the small web app into the running cluster (root)
