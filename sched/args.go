@@ -15,12 +15,12 @@ import (
 const (
 	whyWired  = "the daemon wires this itself"
 	whyLeader = "the daemon decides who leads"
-	whyPort   = "it runs inside the daemon and listens nowhere"
+	whyPort   = "it runs inside the daemon and opens no port"
 	whyLogs   = "the daemon writes its own log"
-	whyGates  = "one process has one set; give it with --apiserver-arg"
+	whyGates  = "it applies to the whole process; set it with --apiserver-arg"
 )
 
-// commonOwned are the flags that both components have and the daemon owns.
+// commonOwned returns the flags of both components that the daemon manages itself.
 func commonOwned() map[string]string {
 	return map[string]string{
 		"kubeconfig": whyWired, "master": whyWired,
@@ -35,8 +35,8 @@ func commonOwned() map[string]string {
 	}
 }
 
-// CheckArgs says what is wrong with the user's arguments, which would otherwise
-// show only once this node leads, and then nobody would.
+// CheckArgs validates the user's arguments at startup. Otherwise an error would show only when this
+// node becomes the leader, and the cluster would be left without controllers.
 func (c *Config) CheckArgs() error {
 	options, _, controllers := c.controllerOptions("")
 	if controllers == nil {
@@ -67,7 +67,7 @@ func (c component) parse(sections cliflag.NamedFlagSets, args []string) error {
 	fs.SetNormalizeFunc(cliflag.WordSepNormalizeFunc)
 	fs.SetOutput(io.Discard) // deprecation notices; errors are returned
 	for _, section := range sections.FlagSets {
-		// The scheduler asks its sections, not the flags, what was set.
+		// The scheduler checks its flag sets, not the flags, to see which flags were set.
 		fs.AddFlagSet(section)
 	}
 	given := map[string]string{}

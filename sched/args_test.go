@@ -62,7 +62,7 @@ func TestSchedulerArgs(t *testing.T) {
 	if options.Deprecated.PodMaxInUnschedulablePodsDuration.String() != "1m0s" || !options.Deprecated.EnableProfiling {
 		t.Error("user's flags are lost")
 	}
-	// The scheduler looks at its sections for what was set.
+	// The scheduler checks its flag sets to see which flags were set.
 	if !options.Flags.FlagSet("deprecated").Changed("kubeconfig") || !options.Flags.FlagSet("leader election").Changed("leader-elect") {
 		t.Error("the daemon's own flags are not seen")
 	}

@@ -40,9 +40,9 @@ type refuse struct{}
 
 func (refuse) RoundTrip(*http.Request) (*http.Response, error) { return nil, errors.New("no events") }
 
-// The leader's clock is set back by two hours: the Leases it renews are older
-// than those before. Upstream's node controller, with the settings it gets, goes
-// on taking the nodes for healthy, and taints one that the leader gives up.
+// The leader's clock is set back by two hours, so its Lease renewals look older than the previous
+// ones. Upstream's node controller must still treat the nodes as healthy, and must taint a node
+// that the leader marks as dead.
 func TestClockSetBack(t *testing.T) {
 	cfg := goodConfig()
 	cfg.Nodes, cfg.Node = func() []NodeHealth { return nil }, "a"
@@ -95,7 +95,7 @@ func TestClockSetBack(t *testing.T) {
 		done := make(chan struct{})
 		go func() { defer close(done); controller.Run(ctx) }()
 		pass := func(d time.Duration, names ...string) {
-			for end := time.Now().Add(d); time.Now().Before(end); <-time.After(cfg.NodeGrace / leaseLooks) {
+			for end := time.Now().Add(d); time.Now().Before(end); <-time.After(cfg.NodeGrace / leaseChecksPerGrace) {
 				renew(names...)
 			}
 		}
@@ -114,7 +114,7 @@ func TestClockSetBack(t *testing.T) {
 				t.Errorf("with the clock set back %s is %+v, taints %v", name, nodeReady(get(name)), get(name).Spec.Taints)
 			}
 		}
-		if data := giveUpNode(get("b"), 1, time.Now()); data != nil {
+		if data := markNodeDead(get("b"), 1, time.Now()); data != nil {
 			if _, err := client.CoreV1().Nodes().Patch(ctx, "b", types.StrategicMergePatchType, data, metav1.PatchOptions{}, "status"); err != nil {
 				t.Fatal(err)
 			}

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// nodeCheckPeriod is how often nodes are looked at for silence.
+	// nodeCheckPeriod is how often upstream's controller checks the heartbeats of nodes.
 	nodeCheckPeriod = time.Second
 	// controllersName is the name upstream registers informers under.
 	controllersName = "kube-controller-manager"
@@ -26,7 +26,7 @@ const (
 	never = 10 * 365 * 24 * time.Hour
 )
 
-// commas lists networks as upstream's flags take them.
+// commas formats networks for upstream's flags.
 func commas(list []netip.Prefix) string {
 	parts := make([]string, 0, len(list))
 	for _, p := range list {
@@ -67,9 +67,8 @@ func (c *Config) controllerFlags(kubeconfig string) component {
 			"cluster-signing-key-file":  c.CAKey,
 			"node-monitor-period":       nodeCheckPeriod.String(),
 			"node-monitor-grace-period": c.NodeGrace.String(), // see [Config.takeOver]
-			// What upstream's rates protect from, the leader does: see [judge].
-			// A zone never counts as unhealthy, and each dead node is given up
-			// at once.
+			// The leader has its own eviction limit (see [judge]), so upstream's is turned off: no
+			// zone counts as unhealthy, and every dead node is handled at once.
 			"unhealthy-zone-threshold":     "1",
 			"node-eviction-rate":           "1000",
 			"secondary-node-eviction-rate": "1000",
@@ -80,18 +79,18 @@ func (c *Config) controllerFlags(kubeconfig string) component {
 	}
 }
 
-// takenOver is what the leader does in place of upstream's controllers, as the
-// user's arguments want it.
+// takenOver holds the user's settings for the jobs that the leader takes over from upstream's
+// controllers.
 type takenOver struct {
 	kubeletGrace time.Duration // how long a node may be without a kubelet
 	evicts       bool          // pods are evicted from nodes with NoExecute taints
 }
 
-// controllerOptions are upstream's, with the user's arguments in them.
+// controllerOptions returns upstream's options with the user's arguments applied.
 func (c *Config) controllerOptions(kubeconfig string) (*kcmoptions.KubeControllerManagerOptions, takenOver, error) {
 	options, err := kcmoptions.NewKubeControllerManagerOptions()
 	if err != nil {
-		return nil, takenOver{}, fmt.Errorf("make controller options: %w", err)
+		return nil, takenOver{}, fmt.Errorf("create controller options: %w", err)
 	}
 	known, off, aliases := kcmapp.KnownControllers(), kcmapp.ControllersDisabledByDefault(), kcmapp.ControllerAliases()
 	if err := c.controllerFlags(kubeconfig).parse(options.Flags(known, off, aliases), c.ControllerArgs); err != nil {
@@ -100,11 +99,10 @@ func (c *Config) controllerOptions(kubeconfig string) (*kcmoptions.KubeControlle
 	return options, c.takeOver(options), nil
 }
 
-// takeOver leaves out of upstream's controllers what the leader does by the
-// membership. They would take a node for silent when the renewals of its Lease
-// are not newer than those before: after the clock was set back, for as long as
-// it takes to catch up, all nodes. And they would evict all pods of a dead node,
-// where some are to wait: see [newEvictor].
+// takeOver disables the parts of upstream's controllers that the leader replaces with membership
+// information. Upstream considers a node unreachable when its Lease renewals stop getting newer.
+// After the clock is set back, that would hit all nodes until the clock has caught up. Upstream
+// would also evict all pods of a dead node, although some must wait: see [newEvictor].
 func (c *Config) takeOver(options *kcmoptions.KubeControllerManagerOptions) takenOver {
 	if c.Nodes == nil {
 		return takenOver{}
@@ -120,7 +118,7 @@ func (c *Config) takeOver(options *kcmoptions.KubeControllerManagerOptions) take
 	return taken
 }
 
-// runControllers blocks until ctx ends or the controllers cannot go on.
+// runControllers blocks until ctx ends or the controllers fail.
 func (t *term) runControllers(ctx context.Context) error {
 	kubeconfig, err := t.termKubeconfig(t.cfg.Controllers, "controllers")
 	if err != nil {
@@ -138,9 +136,9 @@ func (t *term) runControllers(ctx context.Context) error {
 	return kcmapp.Run(ctx, config.Complete())
 }
 
-// forgetControllers takes back what upstream registers for the whole process,
-// or the next term could not start. The informers' name is given back by
-// upstream itself unless the term ended while the controllers were being built.
+// forgetControllers undoes upstream's process-wide registrations, which would keep the next term
+// from starting. Upstream releases the informers' name itself, unless the term ended while the
+// controllers were being built.
 func forgetControllers() {
 	configz.Delete(kcmapp.ConfigzName)
 	name, err := cache.NewInformerName(controllersName)

@@ -1,60 +1,61 @@
-// Package sched does the leader's work: it runs upstream's controllers and
-// scheduler, keeps the endpoints of the Service default/kubernetes, repairs the
-// addresses of Services, gives those of nodes to LoadBalancer Services, brings the Nodes in
-// line with the membership, and orders and removes machines if there is a provider, for as
-// long as this node leads.
+// Package sched does the leader's work. It runs upstream's controllers and scheduler, and Moot's
+// own controllers. These maintain the endpoints of default/kubernetes, repair the addresses of
+// Services, assign addresses to LoadBalancer Services, update Nodes from the cluster membership,
+// and add and remove machines. README.md says which file does what.
 //
-// Data flow: everything of one term reaches the API server through the term's
-// gate, a listener on a loopback address that only this term ever has. When
-// the term ends the gate is cut first: its connections are reset and nothing
-// of the term, not even a goroutine that hangs and wakes later, finds a way to
-// the store again. Only then are the controllers asked to stop. The gate also
-// shuts by itself when the process stood still for longer than Config.MaxPause.
+// # Terms
 //
-// Nodes: Config.Nodes says how each member is. The decision what becomes of
-// each is a pure function, judge, looked at again after every change; the
-// keeper then writes what is missing. Nothing is kept beside the objects, so
-// that the next leader goes on where the last one was.
+// [Run] is one leadership term. It owns the goroutines that it starts and builds all options anew,
+// so a process can call it repeatedly, one term at a time. The caller elects the leader. Run
+// rejects arguments that enable upstream's leader election or that would let a controller bypass
+// the term's API proxy.
 //
-//	member      Node object          its pods
-//	alive       ready, open          as their kubelet says
-//	suspect     as it is             out of the endpoints at once
-//	restarting  closed to new pods   as they are
-//	dead        not ready            moved, out of the endpoints
-//	  with most not ready, closed    those that may run twice are moved, the others wait
-//	  perhaps   not ready, closed    all wait
-//	left        deleted              deleted
+// All requests of a term reach the API server through that proxy, which listens on a loopback
+// address that no other term uses. When the term ends, the proxy is revoked first and its
+// connections are reset. After that not even a goroutine that hangs and wakes up later can write to
+// the store. Only then are the controllers asked to stop. The proxy also closes by itself when the
+// process was paused for longer than Config.MaxPause. [Exits] turns upstream's attempts to exit the
+// process into the end of the term.
 //
-// The leader replaces pods that may run twice itself, those of ReplicaSets, once
-// they no longer tolerate the loss of their node: counted from when the member
-// died, whoever led then, and at a rate that the nodes which are left can handle.
-// All others upstream evicts, as it sees the Node not ready and taints it. To make
-// them wait, the leader gives the Node a taint of its own, and upstream's
-// eviction, which runs here beside the other controllers, does not see that the
-// Node is not ready for as long as it has that taint.
+// # Nodes
 //
-// Pods that must not run twice (package partition) are the leader's alone: it replaces them
-// when the primary component says that their node is fenced (once.go), and then looks after
-// their volumes (volumes.go).
+// Config.Nodes reports the state of each member. After every change, the pure function judge
+// decides what happens to each node, and nodeController writes the difference. All lasting state is
+// in the API objects, so the next leader continues where the last one stopped.
 //
-// Pods wait when more than half of the members that were there until a moment ago
-// are lost: it may be a link that failed. They wait until
-// enough members are back, or for Config.BrakeFor. Members given up before do not
-// count, so that crashes one after the other are each acted upon, down to the last
-// node; and of two nodes, one is not more than half. Perhaps dead is a member not
-// heard of since this node started, for a minute, and any for some seconds after
-// this process itself stood still: see [Pauses].
+//	member           Node object         its pods
+//	alive            ready               as their kubelet reports
+//	suspect          unchanged           leave the endpoints at once
+//	restarting       tainted             unchanged
+//	dead             not ready           leave the endpoints and move
+//	  mass failure   not ready, tainted  move if they may run twice, else wait
+//	  unconfirmed    not ready, tainted  wait
+//	left             deleted             deleted
 //
-// Time: what is decided depends on when this node's membership noticed something,
-// never on a time in an object, which is by some clock that may have been set
-// since. Upstream's node controller compares renewals of Leases; it is told to wait
-// for ever, and a node without a kubelet is given up by the membership's word.
+// The leader itself replaces pods that may run twice, such as those of ReplicaSets, when their
+// toleration for the lost node has expired. The time counts from the member's death, even if
+// another node led then. The rate is limited so that the remaining nodes keep up. Upstream's
+// controllers taint the Node that is not ready and evict all other pods. To make these pods wait,
+// the leader adds its own taint, and hides upstream's taints from the eviction controller while
+// that taint is present.
 //
-// [Run] is one term. It owns the goroutines that it starts and builds all
-// options afresh, so it can be called again and again in one process, one term
-// at a time. [Exits] keeps upstream's calls to end the process to the end of
-// the term.
+// Only the leader moves pods that must not run twice (package partition). It replaces them when the
+// primary component reports their node as fenced, and then deals with their volumes.
 //
-// It refuses arguments that would lead a controller past the gate, and leader
-// election by upstream's means: who leads is decided outside.
+// # Eviction limit
+//
+// When more than half of the members are lost at once, the cause may be a failed link. Pods then
+// wait until enough members are back, or for Config.EvictionDelay. Members that were given up
+// earlier do not count, so consecutive crashes are all handled, down to the last node. One of two
+// nodes is not more than half.
+//
+// A death is unconfirmed in two cases: for a minute if this node has not seen the member since it
+// started, and for some seconds after this process was paused (see [Pauses]).
+//
+// # Time
+//
+// Decisions depend on when this node's membership noticed a change. They never depend on a time in
+// an object, because the clock that wrote it may have been changed since. Upstream's node
+// controller compares Lease renewals, so it is configured to wait forever. The membership reports
+// nodes without a kubelet instead.
 package sched

@@ -12,9 +12,9 @@ import (
 // errExit is the error of a term whose code asked to end the process.
 var errExit = errors.New("upstream code asked to end the process")
 
-// Exits catches upstream's calls to end the process. Where a program of its
-// own may exit, when discovery fails for one, in the daemon only the term may
-// end. Calls from outside controllers and scheduler go on to the process.
+// Exits catches upstream's attempts to exit the process. A standalone controller manager may exit,
+// for example when discovery fails. In the daemon, only the term ends. Calls from outside the
+// controllers and the scheduler still exit the process.
 type Exits struct {
 	next func(code int)
 	end  atomic.Pointer[func(error)] // ends the current term
@@ -28,7 +28,7 @@ func CatchExits() *Exits {
 	return e
 }
 
-// exit runs on the goroutine that asked, and does not return.
+// exit runs on the calling goroutine and does not return.
 func (e *Exits) exit(code int) {
 	if !askedByTerm() {
 		e.next(code)

@@ -2,8 +2,8 @@ package sched
 
 import "testing"
 
-// Nothing of upstream is on this stack, so the call goes on to the process.
-func TestExitsFromElsewhereGoOn(t *testing.T) {
+// No upstream code is on this stack, so the call exits the process.
+func TestOtherExitsAreForwarded(t *testing.T) {
 	var code int
 	e := &Exits{next: func(c int) { code = c }}
 	e.exit(3)

@@ -8,19 +8,19 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// serverName is what the API server's certificate is checked against: the
-// gate's address is not in it.
+// serverName is the name that the API server's certificate is verified against. The certificate
+// does not contain the proxy's address.
 const serverName = "localhost"
 
-// termKubeconfig writes a copy of the kubeconfig at source whose server is the
-// gate, and returns its path.
+// termKubeconfig writes a copy of the kubeconfig at source that points at the term's proxy, and
+// returns its path.
 func (t *term) termKubeconfig(source, name string) (string, error) {
 	config, err := clientcmd.LoadFromFile(source)
 	if err != nil {
 		return "", fmt.Errorf("load kubeconfig %s: %w", source, err)
 	}
 	for _, cluster := range config.Clusters {
-		cluster.Server = t.gate.url()
+		cluster.Server = t.apiProxy.url()
 		cluster.TLSServerName = serverName
 	}
 	data, err := clientcmd.Write(*config)

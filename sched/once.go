@@ -12,42 +12,42 @@ import (
 	"github.com/mootkube/moot/sched/partition"
 )
 
-// fencedValue tells the leader's out-of-service taint from an administrator's.
+// fencedValue distinguishes the leader's out-of-service taint from an administrator's.
 const fencedValue = "moot-fenced"
 
 var errNotFenced = errors.New("its node is back")
 
 // Component is the primary component, which decides about pods that must not run twice.
 type Component struct {
-	// Side must be quick. It may be some seconds old.
+	// Side must be fast. Its result may be some seconds old.
 	Side func() Side
 	// Confirm returns nil if this side was primary at some time after the call.
 	Confirm func(context.Context) error
-	// Changed says that Side is worth asking again. It is for one term alone.
+	// Changed signals that Side may have changed. Only one term may read it.
 	Changed <-chan struct{}
 }
 
 // Side is what this node knows of the primary component.
 type Side struct {
 	Primary bool
-	Why     string   // it is not
+	Why     string   // why it is not primary
 	Parked  []string // members that keep their pods while their daemons are stopped
-	Fenced  []string // members on which no such pod can be running
+	Fenced  []string // members whose pods that must not run twice have stopped
 }
 
-// onceJudgement is what becomes of a node's pods that must not run twice. With the zero value
-// they are treated as all others.
+// onceJudgement is the decision about a node's pods that must not run twice. The zero value treats
+// them like other pods.
 type onceJudgement struct {
 	enforced bool
-	fenced   bool      // they have surely stopped
-	lost     time.Time // since when they count as lost; zero: they stay
-	why      string    // they stay
+	fenced   bool      // the pods have certainly stopped
+	lost     time.Time // when the pods were lost; zero if they stay
+	why      string    // why the pods stay
 }
 
 func isOnce(pod *corev1.Pod) bool { return partition.Of(pod) == partition.Once }
 
-// judgeOnce decides for one node. Overdue is since when it is fenced, if that has lasted too
-// long for a member that is only returning: its disk may be full.
+// judgeOnce decides for one node. overdue is when the node was fenced, if it is alive but has
+// stayed fenced for longer than a return takes. Its disk may be full, for example.
 func judgeOnce(name string, j judgement, side Side, overdue time.Time) onceJudgement {
 	once := onceJudgement{enforced: true, fenced: slices.Contains(side.Fenced, name)}
 	switch {
@@ -67,13 +67,13 @@ func judgeOnce(name string, j judgement, side Side, overdue time.Time) onceJudge
 	return once
 }
 
-// addSide adds to the judgements what the primary component knows.
-func (k *keeper) addSide(now time.Time, judged map[string]judgement) {
-	if k.cfg.Component == nil {
+// judgeOncePods adds the primary component's information to the judgements.
+func (nc *nodeController) judgeOncePods(now time.Time, judged map[string]judgement) {
+	if nc.cfg.Component == nil {
 		return
 	}
-	side, before := k.cfg.Component.Side(), k.fencedSince
-	k.primary, k.fencedSince = side.Primary, map[string]time.Time{}
+	side, before := nc.cfg.Component.Side(), nc.fencedSince
+	nc.primary, nc.fencedSince = side.Primary, map[string]time.Time{}
 	for name, j := range judged {
 		var overdue time.Time
 		if slices.Contains(side.Fenced, name) && (j.verdict == VerdictKeep || j.verdict == VerdictAbandon) {
@@ -81,9 +81,9 @@ func (k *keeper) addSide(now time.Time, judged map[string]judgement) {
 			if !known {
 				since = now
 			}
-			k.fencedSince[name] = since
-			if left := k.cfg.StartupGrace - now.Sub(since); left > 0 {
-				k.work.lookIn(left)
+			nc.fencedSince[name] = since
+			if left := nc.cfg.StartupGrace - now.Sub(since); left > 0 {
+				nc.work.requeueAfter(left)
 			} else {
 				overdue = since
 			}
@@ -94,25 +94,25 @@ func (k *keeper) addSide(now time.Time, judged map[string]judgement) {
 }
 
 // confirmFenced returns nil if the nodes were still fenced at some time after the call.
-func (k *keeper) confirmFenced(ctx context.Context, nodes ...string) error {
-	if err := k.cfg.Component.Confirm(ctx); err != nil {
+func (nc *nodeController) confirmFenced(ctx context.Context, nodes ...string) error {
+	if err := nc.cfg.Component.Confirm(ctx); err != nil {
 		return err
 	}
-	fenced := k.cfg.Component.Side().Fenced
+	fenced := nc.cfg.Component.Side().Fenced
 	if slices.ContainsFunc(nodes, func(node string) bool { return !slices.Contains(fenced, node) }) {
 		return errNotFenced
 	}
 	return nil
 }
 
-// warnNotReady tells why pods stay on a member that is alive but not ready.
-func (k *keeper) warnNotReady(node *corev1.Node) {
-	if nodeReady(node).Status != corev1.ConditionFalse || !isEvicted(node) || hasTaint(node) {
+// warnNotReady records Events that explain why pods stay on a member that is alive but not ready.
+func (nc *nodeController) warnNotReady(node *corev1.Node) {
+	if nodeReady(node).Status != corev1.ConditionFalse || !isEvicted(node) || hasAwayTaint(node) {
 		return
 	}
-	for _, pod := range k.view.podsOf(byNode, node.Name) {
+	for _, pod := range nc.view.podsOf(byNode, node.Name) {
 		if !isOver(pod) && isOnce(pod) && !keepsName(pod) {
-			k.warn(pod, "WaitsForNode", "Node "+node.Name+" is not ready. The pod must not run twice and may still be running, so it is not replaced: repair the node, or power it off.")
+			nc.warn(pod, "WaitsForNode", "Node "+node.Name+" is not ready. The pod must not run twice and may still be running, so it is not replaced: repair the node, or power it off.")
 		}
 	}
 }
@@ -123,29 +123,29 @@ func keepsName(pod *corev1.Pod) bool {
 	return owner != nil && owner.Kind == "StatefulSet"
 }
 
-// markOutOfService taints a fenced node if that is needed to move its pods: upstream then detaches
-// their volumes at once, and schedules nothing there. It returns the pods that can go now.
-func (k *keeper) markOutOfService(ctx context.Context, now time.Time, node *corev1.Node, j judgement, pods []lostPod) []lostPod {
+// markOutOfService taints a fenced node if that is needed to move its pods. Upstream then detaches
+// their volumes at once and schedules nothing there. It returns the pods that can be replaced now.
+func (nc *nodeController) markOutOfService(ctx context.Context, now time.Time, node *corev1.Node, j judgement, pods []lostPod) []lostPod {
 	if slices.ContainsFunc(node.Spec.Taints, isOutOfService) {
 		return pods
 	}
 	waits := func(pod lostPod) bool {
-		return pod.fenced && !now.Before(pod.due) && (!j.lost || k.view.mayAttach(pod.Pod))
+		return pod.fenced && !now.Before(pod.due) && (!j.lost || nc.view.mayAttach(pod.Pod))
 	}
 	if slices.ContainsFunc(pods, waits) {
 		taint := corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: fencedValue, Effect: corev1.TaintEffectNoSchedule}
-		k.patchNode(ctx, node, "mark node out of service", setTaints(node, append(slices.Clone(node.Spec.Taints), taint)))
+		nc.patchNode(ctx, node, "mark node out of service", setTaints(node, append(slices.Clone(node.Spec.Taints), taint)))
 	}
 	return slices.DeleteFunc(slices.Clone(pods), waits)
 }
 
 // returnToService undoes markOutOfService.
-func (k *keeper) returnToService(ctx context.Context, node *corev1.Node) {
+func (nc *nodeController) returnToService(ctx context.Context, node *corev1.Node) {
 	taints := slices.DeleteFunc(append([]corev1.Taint{}, node.Spec.Taints...), func(t corev1.Taint) bool {
 		return isOutOfService(t) && t.Value == fencedValue
 	})
 	if len(taints) < len(node.Spec.Taints) {
-		k.patchNode(ctx, node, "return node to service", setTaints(node, taints))
+		nc.patchNode(ctx, node, "return node to service", setTaints(node, taints))
 	}
 }
 

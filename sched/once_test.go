@@ -47,7 +47,7 @@ func TestOncePodsWaitForTheFence(t *testing.T) {
 		{name: "alive and fenced for long", j: judgement{verdict: VerdictKeep}, side: fenced, overdue: at(-10), replace: onceDue},
 	} {
 		tt.j.once = judgeOnce("n2", tt.j, tt.side, tt.overdue)
-		lost := sortLost(pods, tt.j)
+		lost := classifyLostPods(pods, tt.j)
 		var replace, waiting []string
 		for _, pod := range lost.replace {
 			replace = append(replace, fmt.Sprintf("%s@%g%s", pod.Name, pod.due.Sub(at(0)).Seconds(), map[bool]string{true: "!"}[pod.fenced]))
@@ -64,7 +64,7 @@ func TestOncePodsWaitForTheFence(t *testing.T) {
 func TestEvictionSparesOncePods(t *testing.T) {
 	for owner, want := range map[string]bool{"Job/job": true, "ReplicaSet/web": false} {
 		pod := ownedPod("pod", owner, 5)
-		spareOnce(pod)
+		tolerateNodeLoss(pod)
 		if _, forever := tolerates(pod); forever != want {
 			t.Errorf("a pod of %s stays: %t", owner, forever)
 		}

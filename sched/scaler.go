@@ -22,58 +22,58 @@ import (
 )
 
 const (
-	// scalerLooks is how often the provider is asked, scalerBusy how often while a node is
-	// being removed, and scalerRests the least time between two looks.
-	scalerLooks, scalerBusy, scalerRests = 10 * time.Second, time.Second, time.Second
-	// A group whose machines fail gets none for closedFirst, and for twice as long each
-	// further time, up to closedMost.
-	closedFirst, closedMost = time.Minute, 30 * time.Minute
+	// scalerPeriod is how often the provider is polled, and scalerBusyPeriod how often while a node
+	// is being removed. scalerDelay is the minimum time between two passes.
+	scalerPeriod, scalerBusyPeriod, scalerDelay = 10 * time.Second, time.Second, time.Second
+	// A group whose machines fail gets no new ones for backoffFirst. The backoff doubles with each
+	// failure, up to backoffMax.
+	backoffFirst, backoffMax = time.Minute, 30 * time.Minute
 	// drainFor is how long the pods of a node may take to leave it.
 	drainFor = 10 * time.Minute
-	// deleteAgain is when the provider is told again to delete a machine that is still there,
-	// and deleteFailed the same after a failure. Each time may make the group smaller.
+	// deleteAgain is the delay before the deletion of a machine that still exists is requested
+	// again. deleteFailed is that delay after an error. Every request may shrink the group.
 	deleteAgain, deleteFailed = 5 * time.Minute, time.Minute
 )
 
-// scaler orders and removes machines of one provider. What it remembers is only for how long
-// something has been so: the next leader counts anew.
+// scaler adds and removes machines of one provider. Its only state is timers, which the next leader
+// restarts.
 type scaler struct {
 	cfg      *Config
 	log      *slog.Logger
 	client   kubernetes.Interface
 	events   record.EventRecorder
-	secret   *corev1.Secret // Events about the provider are on it
+	secret   *corev1.Secret // Events about the provider are recorded on it
 	provider *autoscale.Provider
 	pods     *autoscale.Simulator
 	read     informers.SharedInformerFactory
 	wake     chan struct{}
 
-	idle     autoscale.Idle
-	closed   map[string]closure   // by group
-	complete map[string]time.Time // groups: when all of their machines were nodes
-	strange  map[string]time.Time // machines that are no nodes, and orders without machines: since when
-	removing map[string]time.Time // nodes: since when
-	deletes  map[string]deletion  // by machine
-	told     map[types.UID]string // what an Event has said about a pod
-	status   Scaling
-	shown    bool // the status; before, another leader's is
+	idle      autoscale.Idle
+	backoffs  map[string]backoff   // by group
+	complete  map[string]time.Time // by group: when all its machines were last seen to be nodes
+	unjoined  map[string]time.Time // when a machine without a node, or an order without machines, was first seen
+	removing  map[string]time.Time // by node: when its removal began
+	deletes   map[string]deletion  // by machine
+	explained map[types.UID]string // the last Event message, by pod
+	status    Scaling
+	shown     bool // status was published; until then the previous leader's is visible
 }
 
-// closure is a time in which a group gets no machines.
-type closure struct {
+// backoff is a period in which a group gets no new machines.
+type backoff struct {
 	why   string
 	until time.Time
 	pause time.Duration
-	nodes int // that it had then
+	nodes int // the group's size when it began
 }
 
-// deletion is what came of telling the provider to delete a machine.
+// deletion is the result of a request to delete a machine.
 type deletion struct {
 	err   error
-	until time.Time // it is not told again before
+	until time.Time // the request is not repeated before this time
 }
 
-// startScaler starts a scaler for the provider in a Secret, and returns what stops it.
+// startScaler starts a scaler for the provider in a Secret, and returns a function that stops it.
 func startScaler(ctx context.Context, cfg *Config, client kubernetes.Interface, events record.EventRecorder, secret *corev1.Secret) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	s := newScaler(cfg, client, events, secret)
@@ -90,11 +90,11 @@ func startScaler(ctx context.Context, cfg *Config, client kubernetes.Interface, 
 func newScaler(cfg *Config, client kubernetes.Interface, events record.EventRecorder, secret *corev1.Secret) *scaler {
 	return &scaler{
 		cfg: cfg, log: cfg.Log, client: client, events: events, secret: secret, wake: make(chan struct{}, 1),
-		closed: map[string]closure{}, complete: map[string]time.Time{}, strange: map[string]time.Time{}, removing: map[string]time.Time{}, deletes: map[string]deletion{}, told: map[types.UID]string{},
+		backoffs: map[string]backoff{}, complete: map[string]time.Time{}, unjoined: map[string]time.Time{}, removing: map[string]time.Time{}, deletes: map[string]deletion{}, explained: map[types.UID]string{},
 	}
 }
 
-// run looks again and again, until ctx ends. An error means that the Secret is of no use.
+// run reconciles until ctx ends. An error means that the Secret is unusable.
 func (s *scaler) run(ctx context.Context) error {
 	settings, err := autoscale.ReadSettings(s.secret.Data)
 	s.status.Provider = settings.Address
@@ -104,7 +104,7 @@ func (s *scaler) run(ctx context.Context) error {
 	if s.provider, err = autoscale.NewProvider(settings); err != nil {
 		return err
 	}
-	defer func() { _ = s.provider.Close() }() // it fails if it is closed
+	defer func() { _ = s.provider.Close() }() // fails only if already closed
 	ctx, cancel := context.WithCancel(ctx)
 	s.read = informers.NewSharedInformerFactory(s.client, 0)
 	defer s.read.Shutdown()
@@ -113,12 +113,12 @@ func (s *scaler) run(ctx context.Context) error {
 		return err
 	}
 	for {
-		timer := time.NewTimer(s.look(ctx, time.Now()))
+		timer := time.NewTimer(s.reconcile(ctx, time.Now()))
 		select {
 		case <-ctx.Done():
 			timer.Stop()
 			return nil
-		case <-time.After(scalerRests):
+		case <-time.After(scalerDelay):
 		}
 		select {
 		case <-ctx.Done():
@@ -131,8 +131,8 @@ func (s *scaler) run(ctx context.Context) error {
 	}
 }
 
-// watch reads what looks need, and goes on until ctx ends. A pod that finds no node wakes the
-// scaler.
+// watch starts the informers, which run until ctx ends, and waits for them to sync. An
+// unschedulable pod wakes the scaler.
 func (s *scaler) watch(ctx context.Context) (err error) {
 	if s.pods, err = autoscale.NewSimulator(ctx, s.client, s.read); err != nil {
 		return err
@@ -141,7 +141,7 @@ func (s *scaler) watch(ctx context.Context) (err error) {
 		if pod, ok := obj.(*corev1.Pod); ok && autoscale.Waiting(pod) {
 			select {
 			case s.wake <- struct{}{}:
-			default: // one is waiting already
+			default: // a signal is already pending
 			}
 		}
 	}
@@ -150,7 +150,7 @@ func (s *scaler) watch(ctx context.Context) (err error) {
 	}); err != nil {
 		return fmt.Errorf("watch pods: %w", err)
 	}
-	// These are started as well.
+	// Register these informers so that the factory starts them.
 	s.read.Core().V1().Nodes().Informer()
 	s.read.Core().V1().PersistentVolumes().Informer()
 	s.read.Apps().V1().DaemonSets().Informer()
@@ -164,8 +164,8 @@ func (s *scaler) watch(ctx context.Context) (err error) {
 	return nil
 }
 
-// look does what is to be done now, and returns in how long to look again.
-func (s *scaler) look(ctx context.Context, now time.Time) time.Duration {
+// reconcile does one pass and returns the delay until the next one.
+func (s *scaler) reconcile(ctx context.Context, now time.Time) time.Duration {
 	c := autoscale.Cluster{
 		Nodes:      listOf[*corev1.Node](s.read.Core().V1().Nodes().Informer()),
 		Pods:       listOf[*corev1.Pod](s.read.Core().V1().Pods().Informer()),
@@ -181,21 +181,21 @@ func (s *scaler) look(ctx context.Context, now time.Time) time.Duration {
 		if ctx.Err() == nil {
 			s.fail(ctx, err)
 		}
-		return scalerLooks
+		return scalerPeriod
 	}
-	s.recall(now, &c)
+	s.markDeleting(now, &c)
 	status := Scaling{Provider: s.status.Provider}
-	quiet := true // nothing is on its way
-	strange := s.strange
-	s.strange = map[string]time.Time{}
+	quiet := true // no machine is starting
+	unjoined := s.unjoined
+	s.unjoined = map[string]time.Time{}
 	for i := range c.Groups {
 		g := &c.Groups[i]
-		note := s.reclaim(ctx, now, &c, g, strange)
+		note := s.reclaim(ctx, now, &c, g, unjoined)
 		line := ScalingGroup{Name: g.ID, Min: g.Min, Max: g.Max, Nodes: len(g.Nodes), Coming: c.Coming(g), Note: note}
-		if shut, ok := s.closed[g.ID]; ok && now.Before(shut.until) {
-			g.Closed, line.Closed, line.Until = shut.why, shut.why, shut.until
-		} else if len(g.Nodes) > shut.nodes { // it works again
-			delete(s.closed, g.ID)
+		if b, ok := s.backoffs[g.ID]; ok && now.Before(b.until) {
+			g.Closed, line.Closed, line.Until = b.why, b.why, b.until
+		} else if len(g.Nodes) > b.nodes { // it works again
+			delete(s.backoffs, g.ID)
 		}
 		quiet = quiet && line.Coming == 0
 		status.Groups = append(status.Groups, line)
@@ -212,20 +212,20 @@ func (s *scaler) look(ctx context.Context, now time.Time) time.Duration {
 		busy = s.shrink(ctx, now, c, &status)
 	}
 	if !quiet {
-		s.idle = nil // what is idle then is seen when the new machines are there
+		s.idle = nil // idle times restart when the new machines have joined
 	}
 	s.publish(ctx, status)
 	if busy {
-		return scalerBusy
+		return scalerBusyPeriod
 	}
-	return scalerLooks
+	return scalerPeriod
 }
 
-// order has the provider start machines.
+// order asks the provider to start machines.
 func (s *scaler) order(ctx context.Context, now time.Time, c *autoscale.Cluster, order autoscale.Order) {
 	if err := s.provider.Order(ctx, order.Group, order.Count); err != nil {
 		i := slices.IndexFunc(c.Groups, func(g autoscale.Group) bool { return g.ID == order.Group })
-		s.close(now, &c.Groups[i], err.Error())
+		s.backOff(now, &c.Groups[i], err.Error())
 		return
 	}
 	s.log.Info("ordered machines for pods that found no node", "group", order.Group, "machines", order.Count, "pods", len(order.Pods))
@@ -234,26 +234,26 @@ func (s *scaler) order(ctx context.Context, now time.Time, c *autoscale.Cluster,
 	}
 }
 
-// close keeps a group from getting machines for a while.
-func (s *scaler) close(now time.Time, g *autoscale.Group, why string) {
-	shut := s.closed[g.ID]
-	if now.Before(shut.until) {
+// backOff keeps a group from getting machines for a while.
+func (s *scaler) backOff(now time.Time, g *autoscale.Group, why string) {
+	b := s.backoffs[g.ID]
+	if now.Before(b.until) {
 		return
 	}
-	if now.Sub(shut.until) > closedMost { // that was something else
-		shut.pause = closedFirst / 2
+	if now.Sub(b.until) > backoffMax { // the last failure is too old to be related
+		b.pause = backoffFirst / 2
 	}
-	shut.why, shut.pause, shut.nodes = why, min(2*shut.pause, closedMost), len(g.Nodes)
-	shut.until = now.Add(shut.pause)
-	s.closed[g.ID] = shut
-	s.log.Warn("a group gets no machines for a while", "group", g.ID, "pause", shut.pause, "err", why)
-	s.events.Eventf(s.secret, corev1.EventTypeWarning, "ScaleUpFailed", "Group %s gets no machines for %s: %s", g.ID, shut.pause, why)
+	b.why, b.pause, b.nodes = why, min(2*b.pause, backoffMax), len(g.Nodes)
+	b.until = now.Add(b.pause)
+	s.backoffs[g.ID] = b
+	s.log.Warn("backing off from a failing machine group", "group", g.ID, "pause", b.pause, "err", why)
+	s.events.Eventf(s.secret, corev1.EventTypeWarning, "ScaleUpFailed", "Group %s gets no machines for %s: %s", g.ID, b.pause, why)
 }
 
-// delete has the provider delete a machine, once: told again, it may make the group smaller
-// by another one.
+// delete asks the provider to delete a machine. It does not repeat a recent request, which could
+// shrink the group by another machine.
 func (s *scaler) delete(now time.Time, g *autoscale.Group, machine *autoscale.Instance, call func() error) error {
-	if d, told := s.deletes[machine.ID]; told {
+	if d, requested := s.deletes[machine.ID]; requested {
 		return d.err
 	}
 	if err := call(); err != nil {
@@ -266,62 +266,62 @@ func (s *scaler) delete(now time.Time, g *autoscale.Group, machine *autoscale.In
 	return nil
 }
 
-// recall marks machines that the provider was told to delete and lists as before. It forgets
-// the others: the next machine may have the same ID.
-func (s *scaler) recall(now time.Time, c *autoscale.Cluster) {
+// markDeleting marks the machines whose deletion was requested but that the provider still lists as
+// running. It forgets all other requests, because a new machine may reuse an ID.
+func (s *scaler) markDeleting(now time.Time, c *autoscale.Cluster) {
 	before := s.deletes
 	s.deletes = map[string]deletion{}
 	for _, g := range c.Groups {
 		for i := range g.Instances {
 			m := &g.Instances[i]
-			if d, told := before[m.ID]; told && !m.Deleting && now.Before(d.until) {
+			if d, requested := before[m.ID]; requested && !m.Deleting && now.Before(d.until) {
 				s.deletes[m.ID], m.Deleting = d, d.err == nil
 			}
 		}
 	}
 }
 
-// reclaim gives back machines that do not become nodes, and orders that bring none. It says
-// if it cannot. before is since when there were such, by machine or order.
+// reclaim deletes machines that do not become nodes, and cancels orders that yield no machines. It
+// returns a note if it cannot. before is the previous pass's s.unjoined.
 func (s *scaler) reclaim(ctx context.Context, now time.Time, c *autoscale.Cluster, g *autoscale.Group, before map[string]time.Time) (note string) {
 	late := func(key string) bool {
 		since, ok := before[key]
 		if !ok {
 			since = now
 		}
-		s.strange[key] = since
+		s.unjoined[key] = since
 		return now.Sub(since) >= g.Options.Provision
 	}
-	// The next order begins the time anew: which of them brings no machine, nobody says.
+	// A new order restarts the timer, because the provider does not say which order failed.
 	order := fmt.Sprintf("%d in %s", g.Target, g.ID)
 	if count := g.Target - max(len(g.Instances), len(g.Nodes)); count > 0 && late(order) {
-		s.close(now, g, fmt.Sprintf("%d machines did not start within %s", count, g.Options.Provision))
+		s.backOff(now, g, fmt.Sprintf("%d machines did not start within %s", count, g.Options.Provision))
 		if err := s.provider.Cancel(ctx, g.ID, count); err != nil {
 			note = err.Error()
 		} else {
 			g.Target -= count
-			delete(s.strange, order) // or a provider that is slow would take back more
+			delete(s.unjoined, order) // otherwise a slow provider would be asked to cancel again
 		}
 	}
-	strangers := c.Strangers(g)
-	if len(strangers) == 0 && c.Coming(g) == 0 {
+	unmatched := c.Unmatched(g)
+	if len(unmatched) == 0 && c.Coming(g) == 0 {
 		s.complete[g.ID] = now
 	}
-	unplaced := c.Unplaced(s.complete[g.ID]) // older Nodes are none of the strangers
-	for _, machine := range strangers {
+	unmatchedNode := c.UnmatchedNode(s.complete[g.ID]) // older Nodes cannot be these machines
+	for _, machine := range unmatched {
 		tooLate := late(machine.ID)
 		switch {
 		case machine.Error != "" && machine.Creating: // it cannot have joined
 		case machine.Error == "" && !tooLate:
 			continue
-		case unplaced != "":
-			note = fmt.Sprintf("machine %s is no node here. It stays, for it may be node %s, which does not say what it is: start that with --kubelet-arg=provider-id=ID", machine.ID, unplaced)
+		case unmatchedNode != "":
+			note = fmt.Sprintf("machine %s matches no node. It is kept because it may be node %s, which has no provider ID: start that node with --kubelet-arg=provider-id=ID", machine.ID, unmatchedNode)
 			continue
-		case !s.whole(c.Nodes):
-			note = fmt.Sprintf("machine %s is no node here. It stays while members or their Nodes are missing: it may be one of these", machine.ID)
+		case !s.allMembersPresent(c.Nodes):
+			note = fmt.Sprintf("machine %s matches no node. It is kept while members or their Nodes are missing, because it may be one of them", machine.ID)
 			continue
 		}
-		s.close(now, g, fmt.Sprintf("machine %s: %s", machine.ID, cmp.Or(machine.Error, fmt.Sprintf("it did not join within %s", g.Options.Provision))))
+		s.backOff(now, g, fmt.Sprintf("machine %s: %s", machine.ID, cmp.Or(machine.Error, fmt.Sprintf("it did not join within %s", g.Options.Provision))))
 		if err := s.delete(now, g, machine, func() error { return s.provider.DeleteInstance(ctx, g.ID, machine.ID) }); err != nil {
 			note = err.Error()
 		}
@@ -334,29 +334,29 @@ func (s *scaler) alive(name string) bool {
 	return s.cfg.Nodes == nil || slices.ContainsFunc(s.cfg.Nodes(), func(m NodeHealth) bool { return m.Name == name && m.State == NodeAlive })
 }
 
-// whole reports whether all members are there, each with its Node.
-func (s *scaler) whole(nodes []*corev1.Node) bool {
+// allMembersPresent reports whether all members are alive and have a Node.
+func (s *scaler) allMembersPresent(nodes []*corev1.Node) bool {
 	return s.cfg.Nodes == nil || !slices.ContainsFunc(s.cfg.Nodes(), func(m NodeHealth) bool {
 		return m.State != NodeLeft &&
 			(m.State != NodeAlive || !slices.ContainsFunc(nodes, func(n *corev1.Node) bool { return n.Name == m.Name }))
 	})
 }
 
-// explain says once, in an Event of each pod that no machine helps, why.
+// explain records one Event with the reason on each pod that a new machine would not help.
 func (s *scaler) explain(refused []autoscale.Refusal) {
-	told := map[types.UID]string{}
+	explained := map[types.UID]string{}
 	for _, r := range refused {
-		if told[r.Pod.UID] = r.Why; s.told[r.Pod.UID] != r.Why {
+		if explained[r.Pod.UID] = r.Why; s.explained[r.Pod.UID] != r.Why {
 			s.events.Eventf(r.Pod, corev1.EventTypeNormal, "NotTriggerScaleUp", "No new machine would help. %s", r.Why)
 		}
 	}
-	s.told = told
+	s.explained = explained
 }
 
-// fail says that nothing can be done now.
+// fail reports that the scaler cannot work at the moment.
 func (s *scaler) fail(ctx context.Context, err error) {
 	if s.status.Error != err.Error() {
-		s.log.Warn("the number of nodes stays as it is", "provider", s.status.Provider, "err", err)
+		s.log.Warn("node autoscaling does not work", "provider", s.status.Provider, "err", err)
 		s.events.Event(s.secret, corev1.EventTypeWarning, "ProviderFailed", err.Error())
 	}
 	status := s.status
@@ -364,14 +364,14 @@ func (s *scaler) fail(ctx context.Context, err error) {
 	s.publish(ctx, status)
 }
 
-// publish shows the status if it has changed.
+// publish writes the status if it has changed.
 func (s *scaler) publish(ctx context.Context, status Scaling) {
 	if s.shown && reflect.DeepEqual(status, s.status) {
 		return
 	}
 	if err := writeScaling(ctx, s.client, status); err != nil {
 		if ctx.Err() == nil {
-			s.log.Warn("moot status shows an old state of the machines", "err", err)
+			s.log.Warn("cannot write the autoscaling status; moot status shows an old one", "err", err)
 		}
 		return
 	}

@@ -75,7 +75,7 @@ func (c *cloud) change(change func()) {
 	change()
 }
 
-// set has a machine of a name in a state.
+// set puts the named machine into a state.
 func (c *cloud) set(name string, state externalgrpc.InstanceStatus_InstanceState, failure string) {
 	c.off(name)
 	s := &externalgrpc.InstanceStatus{InstanceState: state}

@@ -29,12 +29,12 @@ func (s *scaler) shrink(ctx context.Context, now time.Time, c autoscale.Cluster,
 	if node == nil {
 		return false
 	}
-	// A leader that fails leaves the rest to the next one, by this taint.
+	// If this leader fails, the taint tells the next one to continue.
 	taints := append(append([]corev1.Taint{}, node.Spec.Taints...), corev1.Taint{
 		Key: autoscale.TaintRemoving, Value: strconv.FormatInt(now.Unix(), 10), Effect: corev1.TaintEffectNoSchedule,
 	})
 	if err := s.taint(ctx, node, taints); err != nil {
-		s.log.Warn("a node that is not needed stays for now", "node", node.Name, "err", err)
+		s.log.Warn("cannot start removing an unneeded node", "node", node.Name, "err", err)
 		return false
 	}
 	s.log.Info("removing a node that is not needed", "node", node.Name, "since", s.idle[node.Name])
@@ -53,8 +53,7 @@ func (s *scaler) taint(ctx context.Context, node *corev1.Node, taints []corev1.T
 	return nil
 }
 
-// removeNodes goes on with the nodes that are being removed, and reports whether there are
-// any.
+// removeNodes continues the removal of tainted nodes, and reports whether there are any.
 func (s *scaler) removeNodes(ctx context.Context, now time.Time, c *autoscale.Cluster, status *Scaling) bool {
 	before := s.removing
 	s.removing = map[string]time.Time{}
@@ -72,8 +71,8 @@ func (s *scaler) removeNodes(ctx context.Context, now time.Time, c *autoscale.Cl
 	return len(s.removing) > 0
 }
 
-// removeNode does the next step: the pods go, then the machine, then the member. It returns
-// how far that is.
+// removeNode does the next step of a removal: evict the pods, delete the machine, remove the
+// member. It returns a description of the progress.
 func (s *scaler) removeNode(ctx context.Context, now time.Time, c *autoscale.Cluster, node *corev1.Node, since time.Time) string {
 	var machine *autoscale.Instance
 	g := c.GroupOf(node.Name)
@@ -109,23 +108,23 @@ func (s *scaler) removeNode(ctx context.Context, now time.Time, c *autoscale.Clu
 		}
 		eviction := &policyv1.Eviction{
 			ObjectMeta:    metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name},
-			DeleteOptions: &metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(pod.UID))}, // not the next of its name
+			DeleteOptions: &metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(pod.UID))}, // not a successor with the same name
 		}
 		err := s.client.PolicyV1().Evictions(pod.Namespace).Evict(ctx, eviction)
-		if err != nil && !apierrors.IsTooManyRequests(err) && !apierrors.IsNotFound(err) && !apierrors.IsConflict(err) { // a disruption budget lets it go later
+		if err != nil && !apierrors.IsTooManyRequests(err) && !apierrors.IsNotFound(err) && !apierrors.IsConflict(err) { // a disruption budget may allow it later
 			return fmt.Sprintf("evict pod %s/%s: %v", pod.Namespace, pod.Name, err)
 		}
 	}
 	return fmt.Sprintf("%d pods have to leave it", len(moves))
 }
 
-// needed says why a node is not to go after all, or nothing. Much may have changed since that
-// was decided, perhaps by another leader.
+// needed returns why a node must stay after all, or "". The cluster may have changed since this
+// leader or a previous one decided to remove it.
 func (s *scaler) needed(ctx context.Context, c *autoscale.Cluster, g *autoscale.Group, node *corev1.Node) string {
 	if node.Name == s.cfg.Node {
 		return "it leads the cluster now"
 	}
-	if !s.alive(node.Name) { // it may have what no other member has
+	if !s.alive(node.Name) { // it may have data that no other member has
 		return "its member does not answer"
 	}
 	if c.Minimal(g) {
@@ -134,20 +133,20 @@ func (s *scaler) needed(ctx context.Context, c *autoscale.Cluster, g *autoscale.
 	if what := c.Loss(node); what != "" {
 		return what + " would be lost with it"
 	}
-	if pod := autoscale.Homeless(ctx, s.pods, *c, node); pod != "" {
+	if pod := autoscale.StrandedPod(ctx, s.pods, *c, node); pod != "" {
 		return fmt.Sprintf("pod %s has no place on other nodes", pod)
 	}
 	return ""
 }
 
-// keepNode ends a removal: the node is needed after all.
+// keepNode cancels the removal of a node.
 func (s *scaler) keepNode(ctx context.Context, node *corev1.Node, why string) string {
 	taints := slices.DeleteFunc(append([]corev1.Taint{}, node.Spec.Taints...), func(t corev1.Taint) bool { return t.Key == autoscale.TaintRemoving })
 	if err := s.taint(ctx, node, taints); err != nil {
 		return err.Error()
 	}
 	s.idle = nil
-	s.log.Info("a node stays that was to be removed", "node", node.Name, "why", why)
+	s.log.Info("cancelled the removal of a node", "node", node.Name, "why", why)
 	s.events.Eventf(node, corev1.EventTypeNormal, "ScaleDownFailed", "The node stays: %s.", why)
 	return "it stays: " + why
 }

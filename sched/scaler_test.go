@@ -123,7 +123,7 @@ func (f *farm) elect(node string) {
 	}
 }
 
-// remove takes a member off the register, as the membership does.
+// remove removes a member from the member list.
 func (f *farm) remove(_ context.Context, name string) error {
 	if f.member(name).State == NodeAlive {
 		return errors.New("it answers")
@@ -132,14 +132,15 @@ func (f *farm) remove(_ context.Context, name string) error {
 	return f.client.Tracker().Delete(corev1.SchemeGroupVersion.WithResource("nodes"), "", name)
 }
 
-// look has the leader look at a time, once it has seen all changes, and returns the status.
-func (f *farm) look(seconds float64) Scaling {
+// reconcile waits until the leader has seen all changes, runs one pass at the given time, and
+// returns the status.
+func (f *farm) reconcile(seconds float64) Scaling {
 	f.t.Helper()
 	eventually(f.t, "the informers are up to date", func() bool {
 		return reflect.DeepEqual(stored[*corev1.Node](f, "nodes"), byName(listOf[*corev1.Node](f.scaler.read.Core().V1().Nodes().Informer()))) &&
 			reflect.DeepEqual(stored[*corev1.Pod](f, "pods"), byName(listOf[*corev1.Pod](f.scaler.read.Core().V1().Pods().Informer())))
 	})
-	f.scaler.look(f.t.Context(), at(seconds))
+	f.scaler.reconcile(f.t.Context(), at(seconds))
 	return f.status()
 }
 
@@ -200,8 +201,8 @@ func eventually(t *testing.T, what string, holds func() bool) {
 	}
 }
 
-// said returns and forgets the Events, each with its reason and text.
-func (f *farm) said() string {
+// recorded returns and clears the Events, each with its reason and text.
+func (f *farm) recorded() string {
 	var out []string
 	for len(f.events.Events) > 0 {
 		_, text, _ := strings.Cut(<-f.events.Events, " ") // the type
@@ -235,27 +236,26 @@ func TestMachinesForPods(t *testing.T) {
 	f.run("b", "2", "")
 	f.run("c", "2", "")
 	f.run("huge", "3", "")
-	f.look(0)
+	f.reconcile(0)
 	f.want("calls", f.cloud.called(), "order 2")
-	f.want("Events", f.said(), strings.Repeat("\nTriggeredScaleUp 2 more in the group small of machines: no node has room for the pod", 2)[1:])
-	s := f.look(10)
+	f.want("Events", f.recorded(), strings.Repeat("\nTriggeredScaleUp 2 more in the group small of machines: no node has room for the pod", 2)[1:])
+	s := f.reconcile(10)
 	f.want("calls", f.cloud.called(), "")
-	f.want("Events", f.said(), "NotTriggerScaleUp No new machine would help. small: Insufficient cpu")
+	f.want("Events", f.recorded(), "NotTriggerScaleUp No new machine would help. small: Insufficient cpu")
 	f.want("status", fmt.Sprintf("%+v, %d", s.Groups, s.Waiting), "[{Name:small Min:1 Max:5 Nodes:1 Coming:2 Closed: Until:0001-01-01 00:00:00 +0000 UTC Note:}], 1")
 	f.cloud.change(func() {
 		f.cloud.set("n2", externalgrpc.InstanceStatus_instanceRunning, "")
 		f.cloud.set("n3", externalgrpc.InstanceStatus_instanceCreating, "")
 	})
 	f.join("n2")
-	s = f.look(20)
-	f.want("calls and Events", f.cloud.called()+f.said(), "")
+	s = f.reconcile(20)
+	f.want("calls and Events", f.cloud.called()+f.recorded(), "")
 	if g := s.Groups[0]; g.Nodes != 2 || g.Coming != 1 {
 		t.Errorf("%+v", g)
 	}
 }
 
-// A group that fails is asked again after pauses that double, and anew when it has gone well
-// for a while.
+// A failing group is retried with a doubling backoff, which resets after a while without failures.
 func TestFailedOrders(t *testing.T) {
 	f := newFarm(t, "n1")
 	f.cloud.refusal = "sold out"
@@ -263,25 +263,25 @@ func TestFailedOrders(t *testing.T) {
 	f.run("b", "2", "")
 	now := 0.0
 	for _, pause := range []float64{1, 2, 4, 8, 16, 30, 30} {
-		f.look(now)
+		f.reconcile(now)
 		f.want("calls", f.cloud.called(), "order 1")
-		f.want("Events", f.said(), fmt.Sprintf("ScaleUpFailed Group small gets no machines for %s: order machines: sold out", time.Duration(pause*minutes)*time.Second))
-		s := f.look(now + pause*minutes - 1)
+		f.want("Events", f.recorded(), fmt.Sprintf("ScaleUpFailed Group small gets no machines for %s: order machines: sold out", time.Duration(pause*minutes)*time.Second))
+		s := f.reconcile(now + pause*minutes - 1)
 		f.want("calls", f.cloud.called(), "")
 		if g := s.Groups[0]; g.Closed != "order machines: sold out" || !g.Until.Equal(at(now+pause*minutes)) {
 			t.Errorf("%+v", g)
 		}
-		f.said()
+		f.recorded()
 		now += pause * minutes
 	}
 	f.delete("pods", "ns", "b")
-	if g := f.look(now).Groups[0]; g.Closed != "" || !g.Until.IsZero() {
+	if g := f.reconcile(now).Groups[0]; g.Closed != "" || !g.Until.IsZero() {
 		t.Errorf("%+v", g)
 	}
 	f.run("c", "2", "")
 	now += 31 * minutes
-	f.look(now)
-	f.want("Events", f.said(), "ScaleUpFailed Group small gets no machines for 1m0s: order machines: sold out")
+	f.reconcile(now)
+	f.want("Events", f.recorded(), "ScaleUpFailed Group small gets no machines for 1m0s: order machines: sold out")
 }
 
 // A machine that joins shows that the group works.
@@ -290,46 +290,46 @@ func TestFailedOrderAfterOneThatWorked(t *testing.T) {
 	f.run("a", "2", "n1")
 	f.run("b", "2", "")
 	f.cloud.refusal = "sold out"
-	f.look(0)
-	f.look(1 * minutes)
+	f.reconcile(0)
+	f.reconcile(1 * minutes)
 	f.cloud.change(func() {
 		f.cloud.target++
 		f.cloud.set("n2", externalgrpc.InstanceStatus_instanceRunning, "")
 	})
 	f.join("n2")
 	f.run("c", "2", "n2")
-	f.said()
-	f.look(3 * minutes)
-	f.want("Events", f.said(), "ScaleUpFailed Group small gets no machines for 1m0s: order machines: sold out")
+	f.recorded()
+	f.reconcile(3 * minutes)
+	f.want("Events", f.recorded(), "ScaleUpFailed Group small gets no machines for 1m0s: order machines: sold out")
 }
 
 func TestOrderThatBringsNoMachine(t *testing.T) {
 	f := newFarm(t, "n1")
 	f.run("a", "2", "n1")
 	f.run("b", "2", "")
-	f.look(0)
-	f.look(10) // the order is seen
+	f.reconcile(0)
+	f.reconcile(10) // the order is seen
 	f.run("c", "2", "")
-	f.look(10 * minutes)
-	f.look(10*minutes + 10)
+	f.reconcile(10 * minutes)
+	f.reconcile(10*minutes + 10)
 	f.want("calls", f.cloud.called(), "order 1, order 1")
 	f.cloud.change(func() { f.cloud.set("n2", externalgrpc.InstanceStatus_instanceRunning, "") })
 	f.join("n2")
-	f.look(25 * minutes)
+	f.reconcile(25 * minutes)
 	f.want("calls before the second order had its time", f.cloud.called(), "")
-	s := f.look(25*minutes + 10)
+	s := f.reconcile(25*minutes + 10)
 	f.want("calls", f.cloud.called(), "cancel 1")
 	f.want("why", s.Groups[0].Closed, "1 machines did not start within 15m0s")
 }
 
-// Nodes are never what is taken back, even if the provider lists no machines.
+// Orders are never cancelled for existing nodes, even if the provider lists no machines.
 func TestProviderThatListsNoMachines(t *testing.T) {
 	f := newFarm(t, "n1", "n2")
 	f.cloud.provision = time.Minute
-	f.look(0)
+	f.reconcile(0)
 	f.cloud.change(func() { f.cloud.machines = []*externalgrpc.Instance{{Id: "cloud://n1"}, {Id: "cloud://n2"}} })
 	for i := range 5 {
-		f.look(float64(i) * minutes)
+		f.reconcile(float64(i) * minutes)
 	}
 	f.want("calls", f.cloud.called(), "")
 }
@@ -338,24 +338,24 @@ func TestMachineThatNeverJoins(t *testing.T) {
 	f := newFarm(t, "n1", "n2")
 	f.cloud.target = 3
 	f.cloud.set("n3", externalgrpc.InstanceStatus_instanceRunning, "")
-	f.look(0)
-	f.look(15*minutes - 1)
+	f.reconcile(0)
+	f.reconcile(15*minutes - 1)
 	f.want("calls", f.cloud.called(), "")
 
 	f.member("n2").State = NodeDead
-	s := f.look(15 * minutes)
+	s := f.reconcile(15 * minutes)
 	f.want("calls while a member is missing", f.cloud.called(), "")
-	f.want("note", s.Groups[0].Note, "machine cloud://n3 is no node here. It stays while members or their Nodes are missing: it may be one of these")
+	f.want("note", s.Groups[0].Note, "machine cloud://n3 matches no node. It is kept while members or their Nodes are missing, because it may be one of them")
 
 	f.member("n2").State = NodeAlive
 	f.members = append(f.members, NodeHealth{Name: "n3", State: NodeAlive}) // somebody deleted its Node
-	f.look(15*minutes + 10)
+	f.reconcile(15*minutes + 10)
 	f.want("calls while a member has no Node", f.cloud.called(), "")
 
 	f.members = f.members[:2]
 	f.cloud.late = true
 	for i := range 10 {
-		s = f.look(15*minutes + 20 + float64(i))
+		s = f.reconcile(15*minutes + 20 + float64(i))
 	}
 	f.want("calls", f.cloud.called(), "delete n3")
 	f.want("why", s.Groups[0].Closed, "machine cloud://n3: it did not join within 15m0s")
@@ -364,8 +364,8 @@ func TestMachineThatNeverJoins(t *testing.T) {
 	}
 }
 
-// A Node that does not say which machine it is may be any that is younger.
-func TestNodeThatDoesNotSayItsMachine(t *testing.T) {
+// A Node without a provider ID may be any machine that appeared before it.
+func TestNodeWithoutProviderID(t *testing.T) {
 	f := newFarm(t, "n1", "n2")
 	machine := func(name string) {
 		f.cloud.change(func() {
@@ -374,18 +374,18 @@ func TestNodeThatDoesNotSayItsMachine(t *testing.T) {
 		})
 	}
 	f.cloud.change(func() { f.cloud.off("n2"); f.cloud.target-- }) // it is the user's own
-	f.look(0)
+	f.reconcile(0)
 	machine("i-3")
-	f.look(1 * minutes)
-	f.look(16 * minutes)
+	f.reconcile(1 * minutes)
+	f.reconcile(16 * minutes)
 	f.want("calls", f.cloud.called(), "delete i-3")
 
 	f.elect("n1") // this leader does not know which was there first
 	machine("i-4")
-	f.look(20 * minutes)
-	s := f.look(35 * minutes)
+	f.reconcile(20 * minutes)
+	s := f.reconcile(35 * minutes)
 	f.want("calls", f.cloud.called(), "")
-	f.want("note", s.Groups[0].Note, "machine cloud://i-4 is no node here. It stays, for it may be node n2, which does not say what it is: start that with --kubelet-arg=provider-id=ID")
+	f.want("note", s.Groups[0].Note, "machine cloud://i-4 matches no node. It is kept because it may be node n2, which has no provider ID: start that node with --kubelet-arg=provider-id=ID")
 }
 
 func TestMachineThatFails(t *testing.T) {
@@ -394,30 +394,30 @@ func TestMachineThatFails(t *testing.T) {
 	f.cloud.set("n2", externalgrpc.InstanceStatus_instanceCreating, "no address is free")
 	f.run("a", "2", "n1")
 	f.run("b", "2", "")
-	s := f.look(0)
+	s := f.reconcile(0)
 	f.want("calls", f.cloud.called(), "delete n2")
 	f.want("why", s.Groups[0].Closed, "machine cloud://n2: failed: no address is free")
 	f.cloud.change(func() { f.cloud.off("n2") })
-	f.look(1 * minutes)
+	f.reconcile(1 * minutes)
 	f.want("calls", f.cloud.called(), "order 1")
 }
 
-// Each step of a removal is another leader's.
+// A different leader does each step of a removal.
 func TestRemoval(t *testing.T) {
 	f := newFarm(t, "n1", "n2", "n3")
 	f.run("a", "1", "n1")
 	f.run("b", "1", "n2")
 	f.run("c", "500m", "n3")
-	s := f.look(0)
+	s := f.reconcile(0)
 	f.want("status", fmt.Sprint(s.Nodes), fmt.Sprint([]ScalingNode{{Name: "n3", Since: s.Nodes[0].Since, Until: s.Nodes[0].Since.Add(10 * time.Minute)}}))
-	f.look(10*minutes - 1)
+	f.reconcile(10*minutes - 1)
 	f.want("nodes that go", f.tainted(), "")
-	f.look(10 * minutes)
+	f.reconcile(10 * minutes)
 	f.want("nodes that go", f.tainted(), "n3")
-	f.want("Events", f.said(), "ScaleDown The node has not been needed for 10m0s. Its pods move away, then its machine is deleted.")
+	f.want("Events", f.recorded(), "ScaleDown The node has not been needed for 10m0s. Its pods move away, then its machine is deleted.")
 
 	f.elect("n2")
-	s = f.look(10*minutes + 1)
+	s = f.reconcile(10*minutes + 1)
 	f.want("status", s.Nodes[0].Removing, "1 pods have to leave it")
 	if _, err := f.client.CoreV1().Pods("ns").Get(t.Context(), "c", metav1.GetOptions{}); !apierrors.IsNotFound(err) {
 		t.Errorf("the pod was not evicted: %v", err)
@@ -426,34 +426,34 @@ func TestRemoval(t *testing.T) {
 	f.want("calls", f.cloud.called(), "")
 
 	f.elect("n1")
-	s = f.look(10*minutes + 2)
+	s = f.reconcile(10*minutes + 2)
 	f.want("status", s.Nodes[0].Removing, "its machine is being deleted")
 	f.want("calls", f.cloud.called(), "delete n3")
 
 	f.elect("n2")
-	s = f.look(10*minutes + 3)
+	s = f.reconcile(10*minutes + 3)
 	f.want("status", s.Nodes[0].Removing, "its machine is deleted, waiting until it is off: it answers")
 	f.cloud.change(func() { f.cloud.off("n3") })
 	f.member("n3").State = NodeDead
 
 	f.elect("n1")
-	f.look(10*minutes + 4)
-	s = f.look(10*minutes + 5)
+	f.reconcile(10*minutes + 4)
+	s = f.reconcile(10*minutes + 5)
 	if _, err := f.client.CoreV1().Nodes().Get(t.Context(), "n3", metav1.GetOptions{}); !apierrors.IsNotFound(err) || len(s.Nodes) != 0 {
 		t.Errorf("the member is still there: %v, %+v", err, s.Nodes)
 	}
-	f.want("calls and Events", f.cloud.called()+f.said(), "")
+	f.want("calls and Events", f.cloud.called()+f.recorded(), "")
 }
 
-// What has changed since a removal began ends it.
-func TestRemovalIsOff(t *testing.T) {
+// A removal is cancelled if the node is needed again.
+func TestRemovalIsCancelled(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		change func(*farm)
 		want   string
 	}{
 		{"the node leads now", func(f *farm) { f.elect("n3") }, "it leads the cluster now"},
-		{"the node is cut off", func(f *farm) { f.member("n3").State = NodeSuspect }, "its member does not answer"},
+		{"the node is isolated", func(f *farm) { f.member("n3").State = NodeSuspect }, "its member does not answer"},
 		{"a pod came that nothing would make again", func(f *farm) {
 			f.run("alone", "100m", "n3", func(p *corev1.Pod) { p.OwnerReferences = nil })
 		}, "pod ns/alone would be lost with it"},
@@ -467,15 +467,15 @@ func TestRemovalIsOff(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFarm(t, "n1", "n2", "n3")
 			f.run("b", "1", "n2")
-			f.look(0)
-			f.look(10 * minutes)
+			f.reconcile(0)
+			f.reconcile(10 * minutes)
 			f.want("nodes that go", f.tainted(), "n3")
-			f.said()
+			f.recorded()
 			tt.change(f)
-			s := f.look(10*minutes + 1)
+			s := f.reconcile(10*minutes + 1)
 			f.want("nodes that go", f.tainted(), "")
 			f.want("status", s.Nodes[0].Removing, "it stays: "+tt.want)
-			f.want("Events", f.said(), "ScaleDownFailed The node stays: "+tt.want+".")
+			f.want("Events", f.recorded(), "ScaleDownFailed The node stays: "+tt.want+".")
 			f.want("calls", f.cloud.called(), "")
 		})
 	}
@@ -489,27 +489,27 @@ func TestPodThatStays(t *testing.T) {
 	f.client.PrependReactor("create", "pods/eviction", func(clienttesting.Action) (bool, runtime.Object, error) {
 		return true, nil, apierrors.NewTooManyRequests("its budget allows none", 1)
 	})
-	f.look(0)
-	f.look(10 * minutes)
-	f.look(10*minutes + 1)
+	f.reconcile(0)
+	f.reconcile(10 * minutes)
+	f.reconcile(10*minutes + 1)
 	f.want("nodes that go", f.tainted(), "n3")
-	f.look(20*minutes + 2)
+	f.reconcile(20*minutes + 2)
 	f.want("nodes that go", f.tainted(), "")
 	f.want("calls", f.cloud.called(), "")
 }
 
-// The provider is told once to delete a machine, and again if it is still there much later.
+// A deletion is requested once, and again only if the machine still exists much later.
 func TestOneDeletion(t *testing.T) {
 	f := newFarm(t, "n1", "n2", "n3")
 	f.cloud.late = true
 	f.run("b", "1", "n2")
-	f.look(0)
+	f.reconcile(0)
 	for i := range 60 {
-		f.look(10*minutes + float64(i))
+		f.reconcile(10*minutes + float64(i))
 	}
 	f.want("calls", f.cloud.called(), "delete n3")
 	f.cloud.change(func() { f.cloud.target = 3 }) // it forgot
-	f.look(20 * minutes)
+	f.reconcile(20 * minutes)
 	f.want("calls", f.cloud.called(), "delete n3")
 }
 
@@ -521,29 +521,29 @@ func TestMachineThatComesBack(t *testing.T) {
 		f.cloud.set("n2", externalgrpc.InstanceStatus_instanceCreating, "no address is free")
 	}
 	f.cloud.change(fails)
-	f.look(0)
+	f.reconcile(0)
 	f.cloud.change(func() { f.cloud.off("n2") })
-	f.look(10)
+	f.reconcile(10)
 	f.cloud.change(fails)
-	f.look(20)
+	f.reconcile(20)
 	f.want("calls", f.cloud.called(), "delete n2, delete n2")
 }
 
 func TestProviderFails(t *testing.T) {
 	f := newFarm(t, "n1")
-	f.look(0)
+	f.reconcile(0)
 	f.cloud.change(func() { f.cloud.down = "maintenance" })
 	for i := range 3 {
-		s := f.look(10 + float64(i))
+		s := f.reconcile(10 + float64(i))
 		f.want("error", s.Error, "refresh: maintenance")
 		if len(s.Groups) != 1 {
 			t.Errorf("what was known before is gone: %+v", s)
 		}
 	}
-	f.want("Events", f.said(), "ProviderFailed refresh: maintenance")
+	f.want("Events", f.recorded(), "ProviderFailed refresh: maintenance")
 	f.elect("n1")
 	f.cloud.change(func() { f.cloud.down = "" })
-	f.want("error", f.look(20).Error, "")
+	f.want("error", f.reconcile(20).Error, "")
 }
 
 // The provider is the one in the Secret, also after it has changed.
@@ -556,7 +556,7 @@ func TestProviderSecret(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	lead := term{cfg: &Config{Node: "n1", Log: slog.New(slog.DiscardHandler), Remove: func(context.Context, string) error { return nil }}}
-	go func() { ended <- lead.keepMachines(ctx, client) }()
+	go func() { ended <- lead.runAutoscaler(ctx, client) }()
 	defer func() {
 		cancel()
 		if err := <-ended; !errors.Is(err, context.Canceled) {

@@ -32,7 +32,7 @@ func schedulerFlags(kubeconfig string) component {
 	}
 }
 
-// runScheduler blocks until ctx ends or the scheduler cannot go on.
+// runScheduler blocks until ctx ends or the scheduler fails.
 func (t *term) runScheduler(ctx context.Context) error {
 	kubeconfig, err := t.termKubeconfig(t.cfg.Scheduler, "scheduler")
 	if err != nil {
@@ -54,8 +54,8 @@ func (t *term) runScheduler(ctx context.Context) error {
 	return schedapp.Run(ctx, config, scheduler)
 }
 
-// readSchedulerConfig returns the user's file with a connection that goes through
-// the gate: with a file, upstream takes the connection from there.
+// readSchedulerConfig returns the user's configuration file, changed to connect through the term's
+// proxy. If there is a file, upstream takes the connection settings from it.
 func readSchedulerConfig(path, kubeconfig string) ([]byte, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -102,7 +102,7 @@ func checkSchedulerConfig(path string) error {
 	return nil
 }
 
-// ownSchedulerConfig replaces the file in a "config" argument by a copy of ours.
+// ownSchedulerConfig replaces the file in a "config" argument with the adjusted copy.
 func (t *term) ownSchedulerConfig(args []string, kubeconfig string) ([]string, error) {
 	args = slices.Clone(args)
 	for i, arg := range args {

@@ -16,48 +16,47 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// ErrLeftBehind means that something of the term did not stop in time. It can
-// reach the API server no more; its memory is not given back.
-var ErrLeftBehind = errors.New("part of the term did not stop and is left behind, cut off")
+// ErrLeftBehind means that a controller did not stop in time. It can no longer reach the API
+// server, but its memory is not freed.
+var ErrLeftBehind = errors.New("a controller did not stop in time and was abandoned without API access")
 
 // term is one run of leadership.
 type term struct {
-	cfg   *Config
-	gate  *gate
-	pulse *pulse
-	dir   string // this term's files
+	cfg      *Config
+	apiProxy *apiProxy
+	watchdog *watchdog
+	dir      string // this term's files
 }
 
-// Run leads until ctx ends: nil, or [ErrLeftBehind], then. It returns earlier
-// only with the error of a part that cannot go on. Terms must not overlap in a
-// process.
+// Run leads until ctx ends, and then returns nil or [ErrLeftBehind]. It returns earlier only if a
+// controller fails. Terms must not overlap in a process.
 func Run(ctx context.Context, cfg Config) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return fmt.Errorf("configure term: %w", err)
 	}
 	dir := filepath.Join(cfg.StateDir, "term")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make directory of the term: %w", err)
+		return fmt.Errorf("create directory of the term: %w", err)
 	}
 	defer func() {
 		if rmErr := os.RemoveAll(dir); rmErr != nil && err == nil {
 			err = fmt.Errorf("remove directory of the term: %w", rmErr)
 		}
 	}()
-	pulse, err := newPulse(cfg.MaxPause)
+	watchdog, err := newWatchdog(cfg.MaxPause)
 	if err != nil {
 		return err
 	}
-	gate, err := openGate(ctx, cfg.Term, cfg.API, pulse)
+	apiProxy, err := startProxy(ctx, cfg.Term, cfg.API, watchdog)
 	if err != nil {
 		return err
 	}
-	t := &term{cfg: &cfg, gate: gate, pulse: pulse, dir: dir}
+	t := &term{cfg: &cfg, apiProxy: apiProxy, watchdog: watchdog, dir: dir}
 	return t.run(ctx)
 }
 
-// run starts the parts, waits for the end of ctx or of a part, cuts the gate
-// and waits for the parts.
+// run starts the controllers and waits until ctx ends or one of them fails. Then it revokes the
+// proxy and waits for the controllers.
 func (t *term) run(ctx context.Context) error {
 	inner, end := context.WithCancelCause(ctx)
 	defer end(nil)
@@ -66,19 +65,19 @@ func (t *term) run(ctx context.Context) error {
 		t.cfg.Exits.end.Store(&stop)
 		defer t.cfg.Exits.end.CompareAndSwap(&stop, nil)
 	}
-	// The gate is cut before anything that waits for inner learns of its end.
+	// The controllers get a separate context, so that the proxy is revoked before they stop.
 	work, stopWork := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopWork()
 
-	beating := make(chan struct{})
+	watchdogDone := make(chan struct{})
 	go func() {
-		defer close(beating)
-		if err := t.pulse.run(inner); err != nil {
-			t.gate.shut()
+		defer close(watchdogDone)
+		if err := t.watchdog.run(inner); err != nil {
+			t.apiProxy.closeAll()
 			end(err)
 		}
 	}()
-	defer func() { end(nil); <-beating }()
+	defer func() { end(nil); <-watchdogDone }()
 
 	config, err := t.leaderConfig()
 	var clients leaderClients
@@ -89,30 +88,30 @@ func (t *term) run(ctx context.Context) error {
 		err = awaitAPI(inner, config)
 	}
 	if err != nil || inner.Err() != nil {
-		t.gate.cut()
+		t.apiProxy.revoke()
 		return endError(ctx, errors.Join(err, context.Cause(inner)))
 	}
 	t.cfg.Log.Info("leading", "term", t.cfg.Term)
-	parts := t.parts(clients)
-	done := make(chan struct{}, len(parts))
-	for name, part := range parts {
+	controllers := t.controllers(clients)
+	done := make(chan struct{}, len(controllers))
+	for name, controller := range controllers {
 		go func() {
 			defer func() { done <- struct{}{} }()
-			failed := errExit // stays when upstream ends the goroutine
+			failed := errExit // remains if upstream ends the goroutine
 			defer func() { end(fmt.Errorf("%s: %w", name, failed)) }()
-			if failed = part(work); failed == nil {
+			if failed = controller(work); failed == nil {
 				failed = errors.New("stopped by itself")
 			}
 		}()
 	}
 	<-inner.Done()
-	t.gate.cut()
+	t.apiProxy.revoke()
 	stopWork()
 	t.cfg.Log.Info("no longer leading", "term", t.cfg.Term)
 	err = context.Cause(inner)
 	timeout := time.NewTimer(t.cfg.StopWithin)
 	defer timeout.Stop()
-	for range parts {
+	for range controllers {
 		select {
 		case <-done:
 		case <-timeout.C:
@@ -122,33 +121,34 @@ func (t *term) run(ctx context.Context) error {
 	return endError(ctx, err)
 }
 
-// parts are what runs in a term, by name.
-func (t *term) parts(clients leaderClients) map[string]func(context.Context) error {
+// controllers returns everything that runs in a term, by name. Add a new controller here, and its
+// permissions to [LeaderRules].
+func (t *term) controllers(clients leaderClients) map[string]func(context.Context) error {
 	toEndpoints, toNodes := make(chan struct{}, 1), make(chan struct{}, 1)
-	parts := map[string]func(context.Context) error{
+	controllers := map[string]func(context.Context) error{
 		"controllers": t.runControllers,
 		"scheduler":   t.runScheduler,
-		"endpoints":   func(ctx context.Context) error { return t.keepEndpoints(ctx, clients.bounded, toEndpoints) },
-		"addresses":   func(ctx context.Context) error { return t.keepAddresses(ctx, clients.watching) },
-		"unique":      func(ctx context.Context) error { return t.keepUnique(ctx, clients.watching) },
-		"balancers":   func(ctx context.Context) error { return t.keepLoadBalancers(ctx, clients.watching) },
-		"members":     func(ctx context.Context) error { return passOn(ctx, t.cfg.Changed, toEndpoints, toNodes) },
+		"endpoints":   func(ctx context.Context) error { return t.runAPIEndpoints(ctx, clients.bounded, toEndpoints) },
+		"addresses":   func(ctx context.Context) error { return t.runIPAddressRepair(ctx, clients.watching) },
+		"unique":      func(ctx context.Context) error { return t.runServiceConflicts(ctx, clients.watching) },
+		"balancers":   func(ctx context.Context) error { return t.runLoadBalancers(ctx, clients.watching) },
+		"members":     func(ctx context.Context) error { return fanOut(ctx, t.cfg.Changed, toEndpoints, toNodes) },
 	}
 	if t.cfg.Nodes != nil {
-		parts["nodes"] = func(ctx context.Context) error { return t.keepNodes(ctx, clients.watching, toNodes) }
+		controllers["nodes"] = func(ctx context.Context) error { return t.runNodeController(ctx, clients.watching, toNodes) }
 	}
 	if t.cfg.Component != nil {
-		parts["side"] = func(ctx context.Context) error { return passOn(ctx, t.cfg.Component.Changed, toNodes) }
+		controllers["side"] = func(ctx context.Context) error { return fanOut(ctx, t.cfg.Component.Changed, toNodes) }
 	}
 	if t.cfg.Remove != nil {
-		parts["machines"] = func(ctx context.Context) error { return t.keepMachines(ctx, clients.watching) }
+		controllers["machines"] = func(ctx context.Context) error { return t.runAutoscaler(ctx, clients.watching) }
 	}
-	return parts
+	return controllers
 }
 
-// passOn repeats the signals of from to each of to, which hold one, until ctx
-// ends.
-func passOn(ctx context.Context, from <-chan struct{}, to ...chan<- struct{}) error {
+// fanOut forwards each signal to all channels in to until ctx ends. These must have a buffer of
+// one.
+func fanOut(ctx context.Context, from <-chan struct{}, to ...chan<- struct{}) error {
 	for {
 		select {
 		case <-ctx.Done():
@@ -164,8 +164,8 @@ func passOn(ctx context.Context, from <-chan struct{}, to ...chan<- struct{}) er
 	}
 }
 
-// endError is nil for a term that was ended from outside: what its parts then
-// said, upstream's scheduler always says something, does not matter.
+// endError returns nil if the caller ended the term. Errors during shutdown do not matter;
+// upstream's scheduler always returns one.
 func endError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
@@ -188,31 +188,31 @@ func (t *term) leaderConfig() (*rest.Config, error) {
 	return config, nil
 }
 
-// leaderClients are two ways for the leader to the API server.
+// leaderClients are the API clients with the leader's identity.
 type leaderClients struct {
-	bounded  kubernetes.Interface // every request takes some seconds at most
-	watching kubernetes.Interface // for requests that last
+	bounded  kubernetes.Interface // requests time out
+	watching kubernetes.Interface // no timeout, for watches
 }
 
 func newLeaderClients(config *rest.Config) (clients leaderClients, err error) {
 	if clients.bounded, err = kubernetes.NewForConfig(config); err != nil {
-		return clients, fmt.Errorf("make client of the leader: %w", err)
+		return clients, fmt.Errorf("create client of the leader: %w", err)
 	}
 	config = rest.CopyConfig(config)
 	config.Timeout = 0
 	config.ContentType, config.AcceptContentTypes = runtime.ContentTypeProtobuf, runtime.ContentTypeProtobuf+","+runtime.ContentTypeJSON
 	if clients.watching, err = kubernetes.NewForConfig(config); err != nil {
-		return clients, fmt.Errorf("make watching client of the leader: %w", err)
+		return clients, fmt.Errorf("create watching client of the leader: %w", err)
 	}
 	return clients, nil
 }
 
-// awaitAPI returns once the API server is ready: upstream gives up on one that
-// is not after some seconds, and keeps its informers' name then.
+// awaitAPI returns once the API server is ready. Upstream gives up after some seconds, and does not
+// release its informers' name then.
 func awaitAPI(ctx context.Context, config *rest.Config) error {
 	client, err := rest.HTTPClientFor(config)
 	if err != nil {
-		return fmt.Errorf("make client of the leader: %w", err)
+		return fmt.Errorf("create client of the leader: %w", err)
 	}
 	err = wait.PollUntilContextCancel(ctx, 100*time.Millisecond, true, func(ctx context.Context) (bool, error) {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, config.Host+"/readyz", nil)
@@ -223,7 +223,7 @@ func awaitAPI(ctx context.Context, config *rest.Config) error {
 		if err != nil {
 			return false, nil // not up yet
 		}
-		_ = resp.Body.Close() // fails when the request ran out of time: ask again
+		_ = resp.Body.Close() // fails if the request timed out; poll again
 		return resp.StatusCode == http.StatusOK, nil
 	})
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 // and other programs know it.
 const TaintRemoving = "ToBeDeletedByClusterAutoscaler"
 
-// Cluster is what is decided upon.
+// Cluster is the input of [Grow] and [Shrink].
 type Cluster struct {
 	Groups     []Group // in order of ID
 	Nodes      []*corev1.Node
@@ -29,13 +29,13 @@ type Cluster struct {
 type Group struct {
 	ID        string
 	Min, Max  int
-	Target    int             // machines that run and those ordered
-	Instances []Instance      // as far as the provider lists them
+	Target    int             // running and ordered machines
+	Instances []Instance      // the machines that the provider lists
 	Nodes     map[string]bool // the members of the cluster that are in it
-	// Template is what the Node of a new machine is like. Nil: unknown.
+	// Template describes the Node of a new machine. It is nil if unknown.
 	Template *corev1.Node
 	Options  Options
-	// Closed says why the group gets no machine now. Empty: it may.
+	// Closed is the reason why the group gets no machines now, or "".
 	Closed string
 }
 
@@ -47,11 +47,11 @@ type Instance struct {
 	Error    string
 }
 
-// Options are a group's. A provider may set them.
+// Options are the settings of a group. A provider may override them.
 type Options struct {
-	Utilization float64       // a node that is used less may be removed; 0 to 1
-	Unneeded    time.Duration // for how long it must have been so
-	Provision   time.Duration // in which a new machine has to join
+	Utilization float64       // a node below this utilization may be removed; 0 to 1
+	Unneeded    time.Duration // how long a node must be unneeded before removal
+	Provision   time.Duration // how long a new machine may take to join
 }
 
 // DefaultOptions are cluster-autoscaler's.
@@ -59,7 +59,7 @@ func DefaultOptions() Options {
 	return Options{Utilization: 0.5, Unneeded: 10 * time.Minute, Provision: 15 * time.Minute}
 }
 
-// Machine returns the machine of a node, or nil: the provider has none, or is deleting it.
+// Machine returns the machine of a node. It returns nil if the provider has none or is deleting it.
 func (g *Group) Machine(node *corev1.Node) *Instance {
 	for i := range g.Instances {
 		if m := &g.Instances[i]; !m.Deleting && m.is(node) {
@@ -69,14 +69,14 @@ func (g *Group) Machine(node *corev1.Node) *Instance {
 	return nil
 }
 
-// is reports whether a machine is that of a Node. A Node without a provider ID has the name
-// that the machine's ID ends with.
+// is reports whether the machine belongs to node. If the Node has no provider ID, its name must be
+// the last element of the machine's ID.
 func (i *Instance) is(node *corev1.Node) bool {
 	return i.ID == node.Spec.ProviderID || node.Spec.ProviderID == "" && path.Base(i.ID) == node.Name
 }
 
-// Strangers are the machines of a group that no Node says it is.
-func (c *Cluster) Strangers(g *Group) []*Instance {
+// Unmatched returns the machines of a group that match no Node.
+func (c *Cluster) Unmatched(g *Group) []*Instance {
 	var out []*Instance
 	for i := range g.Instances {
 		if m := &g.Instances[i]; !m.Deleting && !slices.ContainsFunc(c.Nodes, m.is) {
@@ -86,9 +86,10 @@ func (c *Cluster) Strangers(g *Group) []*Instance {
 	return out
 }
 
-// Unplaced names a Node that is no machine of the provider as far as it says, and younger than
-// a time, or nothing. It may be a stranger all the same: many Nodes do not say what they are.
-func (c *Cluster) Unplaced(after time.Time) string {
+// UnmatchedNode returns the name of a Node that was created after the given time and matches no
+// machine, or "". It may still be one of the unmatched machines, because many Nodes have no
+// provider ID.
+func (c *Cluster) UnmatchedNode(after time.Time) string {
 	for _, node := range c.Nodes {
 		known := func(g Group) bool {
 			return slices.ContainsFunc(g.Instances, func(i Instance) bool { return i.is(node) })
@@ -112,10 +113,10 @@ func (c *Cluster) Coming(g *Group) int {
 	return max(0, g.Target-joined)
 }
 
-// soon are the Nodes as they are in a while: those that have just joined are ready, and those
-// that are being removed are gone. The scheduler places no pods on either yet, but goes by them
-// when it spreads pods.
-func (c *Cluster) soon(now time.Time) []*corev1.Node {
+// expectedNodes returns the Nodes as they will be soon: new nodes are ready, and nodes that are
+// being removed are gone. The scheduler places no pods on either kind now, but it counts them when
+// it spreads pods.
+func (c *Cluster) expectedNodes(now time.Time) []*corev1.Node {
 	var nodes []*corev1.Node
 	for _, node := range c.Nodes {
 		if Removing(node) {
@@ -133,7 +134,7 @@ func (c *Cluster) soon(now time.Time) []*corev1.Node {
 	return nodes
 }
 
-// lost reports whether a node has been given up.
+// lost reports whether a node's Ready condition is Unknown.
 func lost(node *corev1.Node) bool {
 	return slices.ContainsFunc(node.Status.Conditions, func(c corev1.NodeCondition) bool {
 		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionUnknown
@@ -155,12 +156,12 @@ func Removing(node *corev1.Node) bool {
 	return slices.ContainsFunc(node.Spec.Taints, func(t corev1.Taint) bool { return t.Key == TaintRemoving })
 }
 
-// expected are copies of a group's template, from the first to the last number.
+// expected returns copies of a group's template, numbered from first to last-1.
 func (g *Group) expected(first, last int) []*corev1.Node {
 	var out []*corev1.Node
 	for i := first; i < last && g.Template != nil; i++ {
 		node := g.Template.DeepCopy()
-		node.Name = "new " + g.ID + " " + strconv.Itoa(i) // no Node can have it
+		node.Name = "new " + g.ID + " " + strconv.Itoa(i) // no real Node can have this name
 		if node.Labels == nil {
 			node.Labels = map[string]string{}
 		}

@@ -1,7 +1,6 @@
-// Package autoscale decides when a cluster gets another machine and when one goes: [Grow]
-// and [Shrink] are given the whole cluster and say what to order or remove. Where a pod
-// fits, upstream's scheduler decides, in a [Simulator].
+// Package autoscale decides when to add and remove machines. [Grow] and [Shrink] take the whole
+// cluster and return what to order or remove. A [Simulator] runs upstream's scheduler plugins to
+// find out where a pod fits. A [Provider] supplies the machines.
 //
-// [Provider] is where the machines come from. Nothing is kept here between two calls: what
-// must be remembered is an argument.
+// Grow and Shrink keep no state between calls; the caller passes it in.
 package autoscale

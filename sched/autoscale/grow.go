@@ -11,18 +11,18 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// Limits of one call. What is beyond them waits for the next.
+// Limits per call. The rest waits for the next call.
 const (
 	maxOrder   = 10   // machines
 	maxWaiting = 2000 // pods
-	maxAtOnce  = 500  // pods that are looked at together
+	maxAtOnce  = 500  // pods that are simulated together
 )
 
 // Order is a number of new machines in a group.
 type Order struct {
 	Group string
 	Count int
-	Pods  []*corev1.Pod // that get a place by it
+	Pods  []*corev1.Pod // the pods that it makes room for
 }
 
 // Refusal is a pod that no new machine helps, and why.
@@ -31,13 +31,13 @@ type Refusal struct {
 	Why string
 }
 
-// Grow returns which machines to order for pods that the scheduler finds no node for: those
-// of the one group that helps most pods, with the fewest machines. The other pods get theirs
-// when it is called again. Machines on their way count as if they were there.
+// Grow returns the machines to order for unschedulable pods. It picks the one group that helps the
+// most pods with the fewest machines. Later calls handle the other pods. Ordered machines count as
+// present.
 func Grow(ctx context.Context, s *Simulator, c Cluster, now time.Time) (Order, []Refusal) {
 	waiting := c.waiting()
 	var refused []Refusal
-	// Many pods that no machine helps must not keep others from getting theirs.
+	// Work in chunks, so that many hopeless pods do not block the others.
 	for some := range slices.Chunk(waiting[:min(len(waiting), maxWaiting)], maxAtOnce) {
 		order, more := c.grow(ctx, s, some, now)
 		if order.Count > 0 {
@@ -49,12 +49,12 @@ func Grow(ctx context.Context, s *Simulator, c Cluster, now time.Time) (Order, [
 }
 
 func (c *Cluster) grow(ctx context.Context, s *Simulator, waiting []*corev1.Pod, now time.Time) (Order, []Refusal) {
-	nodes := c.soon(now)
+	nodes := c.expectedNodes(now)
 	var coming []*corev1.Node
 	for i := range c.Groups {
 		coming = append(coming, c.Groups[i].expected(0, c.Coming(&c.Groups[i]))...)
 	}
-	// rest are the pods for which there is no place with some more machines.
+	// rest returns the pods that still do not fit with the given additional nodes.
 	rest := func(more []*corev1.Node) []*corev1.Pod {
 		more = slices.Concat(coming, more)
 		return s.rest(ctx, slices.Concat(nodes, more), slices.Concat(c.Pods, daemons(ctx, c.DaemonSets, more)), waiting)
@@ -92,7 +92,7 @@ func (c *Cluster) grow(ctx context.Context, s *Simulator, waiting []*corev1.Pod,
 	return Order{}, refused
 }
 
-// full says why a group gets no further machine, or nothing.
+// full returns why a group gets no more machines, or "".
 func (g *Group) full() string {
 	switch {
 	case g.Closed != "":
@@ -105,9 +105,9 @@ func (g *Group) full() string {
 	return ""
 }
 
-// explain says of each group why a machine of it does not help a pod.
+// explain returns, for each group, why a new machine would not help the pod.
 func (c *Cluster) explain(ctx context.Context, s *Simulator, pod *corev1.Pod) string {
-	known := s.known // of the whole cluster, for the next look
+	known := s.known // keep the whole cluster's cache for the next pass
 	defer func() { s.known = known }()
 	var all []string
 	for i := range c.Groups {

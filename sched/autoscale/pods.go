@@ -16,8 +16,8 @@ import (
 	"k8s.io/kubernetes/pkg/controller/daemon"
 )
 
-// AnnotationMovable of a pod says whether its node may be removed. cluster-autoscaler has
-// the same.
+// AnnotationMovable of a pod says whether its node may be removed. cluster-autoscaler uses the same
+// annotation.
 const AnnotationMovable = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 
 func finished(pod *corev1.Pod) bool {
@@ -33,7 +33,7 @@ func bound(pod *corev1.Pod) bool {
 // Waiting reports whether the scheduler has found no node for a pod.
 func Waiting(pod *corev1.Pod) bool {
 	return pod.Spec.NodeName == "" && pod.DeletionTimestamp == nil && !finished(pod) && !bound(pod) &&
-		pod.Status.NominatedNodeName == "" && // others make room for it
+		pod.Status.NominatedNodeName == "" && // otherwise preemption makes room for it
 		len(pod.Spec.ResourceClaims) == 0 && // see [NewSimulator]
 		slices.ContainsFunc(pod.Status.Conditions, func(c corev1.PodCondition) bool {
 			return c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse && c.Reason == corev1.PodReasonUnschedulable
@@ -65,9 +65,9 @@ func Moves(pods []*corev1.Pod, node string) []*corev1.Pod {
 	return out
 }
 
-// Loss names what would be lost with a node, or nothing: a pod that nothing would make again,
-// that keeps files on the node or whose annotation says so, or a volume on its disk, even if
-// no pod uses it now.
+// Loss returns the name of a pod or volume that would be lost with a node, or "". A pod is lost if
+// it has no controller, stores files on the node or is annotated as not movable. A volume is lost
+// if it is on the node's disk, even if no pod uses it.
 func (c *Cluster) Loss(node *corev1.Node) string {
 	for _, pod := range Moves(c.Pods, node.Name) {
 		allowed := pod.Annotations[AnnotationMovable]
@@ -85,8 +85,8 @@ func (c *Cluster) Loss(node *corev1.Node) string {
 	return ""
 }
 
-// guarded reports whether the disruption budget of a pod allows none now.
-func (c *Cluster) guarded(pod *corev1.Pod) bool {
+// blockedByBudget reports whether a disruption budget forbids evicting the pod now.
+func (c *Cluster) blockedByBudget(pod *corev1.Pod) bool {
 	return pod.DeletionTimestamp == nil && slices.ContainsFunc(c.Budgets, func(b *policyv1.PodDisruptionBudget) bool {
 		return b.Namespace == pod.Namespace && b.Status.DisruptionsAllowed < 1 && covers(b, pod)
 	})

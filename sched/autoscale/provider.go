@@ -52,7 +52,7 @@ func NewProvider(s Settings) (*Provider, error) {
 // Close ends the connection.
 func (p *Provider) Close() error { return p.conn.Close() }
 
-// call makes one call, and puts what went wrong into words.
+// call makes one call, and turns a failure into a readable error.
 func call[Q, A any](ctx context.Context, what string, do func(context.Context, *Q, ...grpc.CallOption) (*A, error), q *Q) (*A, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -63,13 +63,13 @@ func call[Q, A any](ctx context.Context, what string, do func(context.Context, *
 		return answer, nil
 	case status.Code(err) == codes.Unimplemented:
 		return nil, fmt.Errorf("%s: %w", what, errors.ErrUnsupported)
-	case ctx.Err() != nil || !time.Now().Before(end): // the server may be the first to see that
+	case ctx.Err() != nil || !time.Now().Before(end): // the server may notice the deadline first
 		return nil, fmt.Errorf("%s: no answer within %s", what, callTimeout)
 	}
 	return nil, fmt.Errorf("%s: %s", what, status.Convert(err).Message())
 }
 
-// Groups asks for everything that the provider has, and which of the nodes belong to it.
+// Groups returns the provider's groups, and which of the nodes belong to each.
 func (p *Provider) Groups(ctx context.Context, nodes []*corev1.Node) ([]Group, error) {
 	if _, err := call(ctx, "refresh", p.client.Refresh, &externalgrpc.RefreshRequest{}); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		return nil, err
@@ -102,7 +102,7 @@ func (p *Provider) Groups(ctx context.Context, nodes []*corev1.Node) ([]Group, e
 	return groups, nil
 }
 
-// complete asks for the rest of a group.
+// complete fetches a group's size, machines, options and template.
 func (p *Provider) complete(ctx context.Context, g *Group, nodes []*corev1.Node) error {
 	size, err := call(ctx, "size", p.client.NodeGroupTargetSize, &externalgrpc.NodeGroupTargetSizeRequest{Id: g.ID})
 	if err != nil {
@@ -114,7 +114,7 @@ func (p *Provider) complete(ctx context.Context, g *Group, nodes []*corev1.Node)
 		return err
 	}
 	for _, m := range machines.GetInstances() {
-		if m.GetId() == "" { // an order, at best
+		if m.GetId() == "" { // at most a placeholder for an order
 			continue
 		}
 		state := m.GetStatus()
@@ -154,14 +154,14 @@ func (p *Provider) options(ctx context.Context, group string) (Options, error) {
 	}
 	o.Unneeded = cmp.Or(set.GetScaleDownUnneededDuration().AsDuration(), o.Unneeded)
 	o.Provision = cmp.Or(set.GetMaxNodeProvisionDuration().AsDuration(), o.Provision)
-	if !(o.Utilization >= 0 && o.Utilization <= 1) || o.Unneeded < 0 || o.Provision < 0 { // not a number is neither
+	if !(o.Utilization >= 0 && o.Utilization <= 1) || o.Unneeded < 0 || o.Provision < 0 { // also rejects NaN
 		return o, fmt.Errorf("its provider sets a utilization of %g and times of %s and %s: that cannot be", o.Utilization, o.Unneeded, o.Provision)
 	}
 	return o, nil
 }
 
-// template returns what a new Node of a group is like, by the provider or else by a Node that
-// there is. Nil: nobody knows.
+// template returns a model for the group's new Nodes. It comes from the provider, or else from an
+// existing Node. It is nil if there is neither.
 func (p *Provider) template(ctx context.Context, g *Group, nodes []*corev1.Node) (*corev1.Node, error) {
 	answer, err := call(ctx, "template", p.client.NodeGroupTemplateNodeInfo, &externalgrpc.NodeGroupTemplateNodeInfoRequest{Id: g.ID})
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
@@ -182,10 +182,10 @@ func (p *Provider) template(ctx context.Context, g *Group, nodes []*corev1.Node)
 	return nil, nil
 }
 
-// fresh leaves of a template what every node of a group has, as soon as it is ready.
+// fresh reduces a template to the properties of any ready node in its group.
 func fresh(node *corev1.Node) *corev1.Node {
 	node.Spec.Unschedulable, node.UID = false, ""
-	// Kubernetes' own taints say how one node is at the moment.
+	// Kubernetes' own taints describe the current state of one node.
 	node.Spec.Taints = slices.DeleteFunc(node.Spec.Taints, func(t corev1.Taint) bool {
 		return strings.HasPrefix(t.Key, "node.kubernetes.io/") || t.Key == cloudproviderapi.TaintExternalCloudProvider
 	})
@@ -201,9 +201,9 @@ func (p *Provider) Order(ctx context.Context, group string, count int) error {
 	return err
 }
 
-// Cancel takes back orders for which there is no machine.
+// Cancel cancels orders that have no machine yet.
 func (p *Provider) Cancel(ctx context.Context, group string, count int) error {
-	_, err := call(ctx, "take back an order", p.client.NodeGroupDecreaseTargetSize, &externalgrpc.NodeGroupDecreaseTargetSizeRequest{Id: group, Delta: -int32(count)})
+	_, err := call(ctx, "cancel an order", p.client.NodeGroupDecreaseTargetSize, &externalgrpc.NodeGroupDecreaseTargetSizeRequest{Id: group, Delta: -int32(count)})
 	return err
 }
 
@@ -212,7 +212,7 @@ func (p *Provider) Delete(ctx context.Context, group string, node *corev1.Node) 
 	return p.delete(ctx, group, nodeOf(node))
 }
 
-// DeleteInstance deletes a machine that is no node.
+// DeleteInstance deletes a machine that has no Node.
 func (p *Provider) DeleteInstance(ctx context.Context, group, id string) error {
 	return p.delete(ctx, group, &externalgrpc.ExternalGrpcNode{ProviderID: id, Name: id})
 }

@@ -15,8 +15,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// Keys of the Secret that names the provider. Those of the certificates are as
-// cert-manager and kubectl create secret tls have them.
+// Keys of the provider's Secret. The certificate keys are those that cert-manager and kubectl
+// create secret tls use.
 const (
 	keyAddress = "address"
 	keyCA      = "ca.crt"
@@ -31,10 +31,10 @@ type Settings struct {
 
 func notInHost(r rune) bool { return r == '/' || unicode.IsSpace(r) }
 
-// ReadSettings takes them from the data of a Secret.
+// ReadSettings parses the data of the provider's Secret.
 func ReadSettings(data map[string][]byte) (Settings, error) {
-	// Files bring spaces, newlines and byte order marks, which neither addresses nor PEM
-	// may begin with.
+	// Values from files may have spaces, newlines or a byte order mark, which break addresses and
+	// PEM.
 	clean := func(key string) string { return strings.TrimSpace(strings.TrimPrefix(string(data[key]), "\ufeff")) }
 	s := Settings{Address: clean(keyAddress)}
 	if s.Address == "" {

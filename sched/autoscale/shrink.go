@@ -9,20 +9,19 @@ import (
 	"k8s.io/component-helpers/resource"
 )
 
-// Idle says since when nodes have not been needed, by name.
+// Idle maps the name of an unneeded node to the time when it became unneeded.
 type Idle map[string]time.Time
 
-// Shrink looks which nodes are not needed: they are used little, and their pods have a place
-// on the others. It returns since when each has been so, given what it returned last, and
-// which of them is to be removed now. It is for a cluster in which nothing else changes: no
-// machine is on its way or being removed.
+// Shrink finds the unneeded nodes: their utilization is low and their pods fit on other nodes.
+// before is the previous call's result. remove is the node to remove now, or nil. Call it only
+// while no machine is starting or being removed.
 func Shrink(ctx context.Context, s *Simulator, c Cluster, keep func(node string) bool, before Idle, now time.Time) (idle Idle, remove *corev1.Node) {
 	idle = Idle{}
 	for _, node := range c.Nodes {
 		g := c.GroupOf(node.Name)
 		if g == nil || g.Machine(node) == nil || c.Minimal(g) || keep(node.Name) || !ready(node) || c.use(node) >= g.Options.Utilization ||
-			slices.ContainsFunc(Moves(c.Pods, node.Name), c.guarded) ||
-			c.Loss(node) != "" || Homeless(ctx, s, c, node) != "" {
+			slices.ContainsFunc(Moves(c.Pods, node.Name), c.blockedByBudget) ||
+			c.Loss(node) != "" || StrandedPod(ctx, s, c, node) != "" {
 			continue
 		}
 		since, ok := before[node.Name]
@@ -37,7 +36,7 @@ func Shrink(ctx context.Context, s *Simulator, c Cluster, keep func(node string)
 	return idle, remove
 }
 
-// Minimal reports whether a group has no more nodes that work than it must have.
+// Minimal reports whether a group is at or below its minimum of ready nodes.
 func (c *Cluster) Minimal(g *Group) bool {
 	working := 0
 	for _, node := range c.Nodes {
@@ -48,8 +47,8 @@ func (c *Cluster) Minimal(g *Group) bool {
 	return min(working, g.Target) <= g.Min
 }
 
-// Homeless names a pod that would find no place if a node went, or nothing.
-func Homeless(ctx context.Context, s *Simulator, c Cluster, node *corev1.Node) string {
+// StrandedPod returns the name of a pod that would fit nowhere without node, or "".
+func StrandedPod(ctx context.Context, s *Simulator, c Cluster, node *corev1.Node) string {
 	moves := slices.DeleteFunc(Moves(c.Pods, node.Name), func(p *corev1.Pod) bool { return p.DeletionTimestamp != nil })
 	if len(moves) == 0 {
 		return ""
@@ -67,7 +66,7 @@ func ready(node *corev1.Node) bool {
 	})
 }
 
-// use is how much of a node its pods request, of the resource that is used most: 0 to 1.
+// use returns the fraction of a node's CPU or memory that its pods request, whichever is higher.
 func (c *Cluster) use(node *corev1.Node) float64 {
 	var most float64
 	for _, name := range []corev1.ResourceName{corev1.ResourceCPU, corev1.ResourceMemory} {

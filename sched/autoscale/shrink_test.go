@@ -165,11 +165,11 @@ func BenchmarkShrink(b *testing.B) {
 func TestHomeless(t *testing.T) {
 	c := cluster(pod("a", "1500m 1Gi", on("n1")), pod("b", "900m 1Gi", on("n2")), pod("c", "900m 1Gi", on("n3")))
 	s := newSimulator(t)
-	if got := Homeless(t.Context(), s, c, c.Nodes[2]); got != "" {
+	if got := StrandedPod(t.Context(), s, c, c.Nodes[2]); got != "" {
 		t.Error(got)
 	}
 	c.Nodes[1] = node("n2", "2 4Gi ready taint="+TaintRemoving)
-	if got := Homeless(t.Context(), s, c, c.Nodes[2]); got != "ns/c" {
+	if got := StrandedPod(t.Context(), s, c, c.Nodes[2]); got != "ns/c" {
 		t.Errorf("%q: n2 is going, too", got)
 	}
 }

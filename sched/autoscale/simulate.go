@@ -21,21 +21,21 @@ import (
 	"k8s.io/kubernetes/pkg/scheduler/metrics"
 )
 
-// Simulator places pods as the scheduler would, in a cluster that it is given. One
-// goroutine at a time may use it.
+// Simulator places pods in a given cluster as the scheduler would. It is not safe for concurrent
+// use.
 type Simulator struct {
 	framework framework.Framework
 	lister    *lister
-	// known is what the scheduler makes of the pods last loaded. It takes longer than all
-	// else to make, and most pods are loaded again.
+	// known caches the scheduler's PodInfo of the pods last loaded. Building these is the slowest
+	// step, and most pods are loaded again.
 	known map[*corev1.Pod]*framework.PodInfo
 }
 
 // lister is what the scheduler's plugins see. The snapshot is replaced, the lister stays.
 type lister struct{ *schedcache.Snapshot }
 
-// NewSimulator makes one that runs until ctx ends. It asks the informers for volumes and the
-// like; the caller starts them afterwards, and waits for them.
+// NewSimulator returns a Simulator that runs until ctx ends. It registers informers for volumes and
+// other resources. The caller must then start the factory and wait for it to sync.
 func NewSimulator(ctx context.Context, client kubernetes.Interface, from informers.SharedInformerFactory) (*Simulator, error) {
 	metrics.Register()
 	config, err := latest.Default()
@@ -43,7 +43,7 @@ func NewSimulator(ctx context.Context, client kubernetes.Interface, from informe
 		return nil, fmt.Errorf("configure scheduler: %w", err)
 	}
 	profile := config.Profiles[0]
-	// What devices a new machine has, no provider says.
+	// Providers do not report which devices a new machine has.
 	profile.Plugins.MultiPoint.Enabled = slices.DeleteFunc(profile.Plugins.MultiPoint.Enabled, func(p schedconfig.Plugin) bool {
 		return p.Name == names.DynamicResources
 	})
@@ -60,8 +60,8 @@ func NewSimulator(ctx context.Context, client kubernetes.Interface, from informe
 	return &Simulator{framework: f, lister: l}, nil
 }
 
-// rest returns the pods that find no place when they are put into a cluster one after the
-// other, each on the first node, in order of name, that takes it.
+// rest places pods one by one, each on the first node by name that fits, and returns those that fit
+// nowhere.
 func (s *Simulator) rest(ctx context.Context, nodes []*corev1.Node, running, pods []*corev1.Pod) []*corev1.Pod {
 	s.load(nodes, running)
 	var left []*corev1.Pod
@@ -81,7 +81,7 @@ func (s *Simulator) load(nodes []*corev1.Node, pods []*corev1.Pod) {
 	}
 	s.lister.Snapshot = schedcache.NewSnapshot(nil, nodes)
 	if err := s.lister.StartMutations(); err != nil {
-		panic(err) // it has just been made
+		panic(err) // the snapshot is new
 	}
 	known := make(map[*corev1.Pod]*framework.PodInfo, len(pods))
 	for _, pod := range pods {
@@ -89,7 +89,7 @@ func (s *Simulator) load(nodes []*corev1.Node, pods []*corev1.Pod) {
 			continue
 		}
 		if known[pod] = s.known[pod]; known[pod] == nil {
-			known[pod], _ = framework.NewPodInfo(pod) // the scheduler, too, goes on with what it understands
+			known[pod], _ = framework.NewPodInfo(pod) // the scheduler also ignores this error
 		}
 		if err := s.lister.AddPod(known[pod], pod.Spec.NodeName); err != nil {
 			panic(err) // only before StartMutations
@@ -98,8 +98,7 @@ func (s *Simulator) load(nodes []*corev1.Node, pods []*corev1.Pod) {
 	s.known = known
 }
 
-// place puts a pod on a node, and reports whether one takes it. If none does, it says why
-// the last one did not.
+// place puts a pod on a node and reports whether it fit. If not, why is the last node's reason.
 func (s *Simulator) place(ctx context.Context, pod *corev1.Pod) (ok bool, why string) {
 	pod = pod.DeepCopy()
 	pod.Spec.NodeName = ""

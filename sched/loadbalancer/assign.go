@@ -12,23 +12,24 @@ import (
 	cloudproviderapi "k8s.io/cloud-provider/api"
 )
 
-// Cluster is what [Assign] decides by.
+// Cluster is the input of [Assign].
 type Cluster struct {
 	Services []*corev1.Service
 	Nodes    []*corev1.Node
 	// HasEndpoint reports whether a ready endpoint of the Service is on the node.
 	HasEndpoint func(s *corev1.Service, node string) bool
-	// NodePorts are given only to the Service that has the port as its node port.
+	// NodePorts is the node port range. A Service gets a port in it only if that is its own node
+	// port.
 	NodePorts utilnet.PortRange
 }
 
-// Assignment is what one Service gets.
+// Assignment is the result for one Service.
 type Assignment struct {
 	Service   *corev1.Service
-	Addresses []string // in order; none while the Service is pending
-	Reason    string   // why it is pending, or lacks an address or a port, a sentence; empty where no node gives addresses
-	Moved     string   // why it gets another address than it had, a sentence
-	// Ports are those that the Service has at an address; all, where there is no entry.
+	Addresses []string // sorted; empty while the Service is pending
+	Reason    string   // a sentence on why it is pending or lacks an address or port; empty if no node offers addresses
+	Moved     string   // a sentence on why its address changes
+	// Ports lists the Service's ports by address. An address without an entry has all ports.
 	Ports map[string][]Port
 }
 
@@ -37,12 +38,12 @@ func Assign(c Cluster) []Assignment {
 	services := slices.DeleteFunc(slices.Clone(c.Services), func(s *corev1.Service) bool { return !Serves(s) })
 	slices.SortFunc(services, inOrder)
 	pool := PoolOf(c.Nodes...)
-	grants := newGrants(pool, c, services)
+	allocator := newAllocator(pool, c, services)
 	owners := map[Port]*corev1.Service{}
 	var out []Assignment
 	for _, s := range services {
 		if pool.Serves(s) {
-			out = append(out, grants.assign(s))
+			out = append(out, allocator.assign(s))
 			continue
 		}
 		a := Assignment{Service: s}
@@ -70,9 +71,9 @@ func inOrder(a, b *corev1.Service) int {
 		a.CreationTimestamp.Compare(b.CreationTimestamp.Time), cmp.Compare(a.UID, b.UID))
 }
 
-// choose returns the Service's addresses and its ports there, or why it has none. A
-// Service that has addresses keeps them while it lacks a port that was added to it: the
-// nodes need a moment to reserve that, if they can.
+// choose returns the Service's addresses and its ports on each, or the reason why it has none. A
+// Service keeps its addresses while a newly added port is missing, because the nodes need a moment
+// to reserve it.
 func (c Cluster) choose(s *corev1.Service, owners map[Port]*corev1.Service) (addresses []string, ports map[string][]Port, reason string) {
 	nodes := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *corev1.Node) bool {
 		_, excluded := n.Labels[corev1.LabelNodeExcludeBalancers]
@@ -121,7 +122,7 @@ func (c Cluster) choose(s *corev1.Service, owners map[Port]*corev1.Service) (add
 	return slices.Compact(addresses), ports, reason
 }
 
-// refuse says why the Service cannot have a port, whatever nodes have free, or nothing.
+// refuse returns why the Service cannot have a port even if it is free on the nodes, or "".
 func (c Cluster) refuse(s *corev1.Service, p Port, owners map[Port]*corev1.Service) string {
 	if owner := owners[p]; owner != nil {
 		return fmt.Sprintf("Service %s/%s has port %s of the nodes.", owner.Namespace, owner.Name, p)
@@ -139,9 +140,9 @@ func isNodePort(s *corev1.Service, p Port) bool {
 	})
 }
 
-// prefer returns the best of nodes that have the ports: those that answer. While
-// there are none, the Service keeps the nodes that it has, or it would lose its ports
-// to another whenever its only pod or the only node restarts.
+// prefer selects, among nodes that have the ports, those that can serve traffic. If there are none,
+// the Service keeps its current nodes. Otherwise it could lose its ports to another Service
+// whenever its only pod or node restarts.
 func (c Cluster) prefer(s *corev1.Service, nodes []*corev1.Node) []*corev1.Node {
 	var answer, have, ready []*corev1.Node
 	for _, n := range nodes {
@@ -186,8 +187,8 @@ func addressesOf(n *corev1.Node, s *corev1.Service) []string {
 	return out
 }
 
-// NodeAddresses lists the addresses that the node's daemon has. A cloud may say that they are
-// external ones, and have others beside them: then the kubelet's annotation has the daemon's.
+// NodeAddresses lists the addresses of the node's daemon. A cloud provider may report them as
+// external and add others. The kubelet's annotation then has the daemon's addresses.
 func NodeAddresses(n *corev1.Node) []netip.Addr {
 	if own := parseAddresses(strings.Split(n.Annotations[cloudproviderapi.AnnotationAlphaProvidedIPAddr], ",")); len(own) > 0 {
 		return own
@@ -201,7 +202,7 @@ func NodeAddresses(n *corev1.Node) []netip.Addr {
 	return parseAddresses(texts)
 }
 
-// parseAddresses leaves out what is no address.
+// parseAddresses skips invalid addresses.
 func parseAddresses(texts []string) []netip.Addr {
 	var out []netip.Addr
 	for _, text := range texts {

@@ -1,20 +1,20 @@
-// Package loadbalancer decides which addresses LoadBalancer Services get where no
-// cloud or other controller gives them any: those of the nodes, or one of a pool.
+// Package loadbalancer assigns addresses to LoadBalancer Services that get none from a cloud or
+// another controller. It uses the addresses of the nodes, or an address from a pool.
 //
-// Data flow for addresses of nodes: each node reserves the ports that such Services want,
-// as far as nothing else on it uses them, and lists them in an annotation of its Node
-// (node/net/ports). The leader writes the addresses of the nodes that have all ports of a
-// Service into the Service's status, with these ports (package sched). The data plane of
-// every node serves what the status says: a port that the Service gets later, and that is
-// another program's there, it leaves alone.
+// Node addresses: each node reserves the ports that these Services want, unless something else on
+// the node uses them, and lists them in an annotation on its Node (node/net/ports). The leader
+// finds the nodes that have all ports of a Service, and writes their addresses and the ports into
+// the Service's status (package sched). Each node's data plane serves only what the status lists.
+// If a Service later gets a port that another program uses on a node, the data plane leaves that
+// port alone.
 //
-// Data flow for a pool: each node lists in another annotation which addresses it
-// announces (node/net/announce). The union is the pool, whoever leads and whatever the
-// leader's own settings are. The leader gives each Service an address of it, and the
-// Service keeps the address while any node has it in its pool, a dead one included.
+// Pool: each node lists the addresses that it can announce in another annotation
+// (node/net/announce). The pool is the union of these lists, so it does not depend on the leader or
+// its settings. The leader gives each Service an address from the pool. The Service keeps it as
+// long as any node lists it, even a dead one.
 //
-// The Service that got a port or an address first keeps it. Where others write addresses
-// into a status, they have the last word: see [Serves].
+// The first Service to get a port or an address keeps it. Addresses that another controller writes
+// into a status take precedence: see [Serves].
 //
-// All here are pure functions of API objects.
+// All functions here are pure functions of API objects.
 package loadbalancer

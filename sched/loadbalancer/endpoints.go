@@ -12,7 +12,7 @@ import (
 // byService is the index of EndpointSlices by their Service.
 const byService = "service"
 
-// EndpointIndexers are those that [HasEndpoint] needs.
+// EndpointIndexers returns the indexers that [HasEndpoint] needs.
 func EndpointIndexers() cache.Indexers {
 	return cache.Indexers{byService: func(obj any) ([]string, error) {
 		slice, ok := obj.(*discoveryv1.EndpointSlice)
@@ -27,7 +27,7 @@ func EndpointIndexers() cache.Indexers {
 func HasEndpoint(endpoints cache.Indexer, s *corev1.Service, node string) bool {
 	found, err := endpoints.ByIndex(byService, s.Namespace+"/"+s.Name)
 	if err != nil {
-		return false // the index is there
+		return false // cannot happen: the index exists
 	}
 	return slices.ContainsFunc(found, func(obj any) bool {
 		return slices.ContainsFunc(obj.(*discoveryv1.EndpointSlice).Endpoints, func(e discoveryv1.Endpoint) bool {
@@ -36,8 +36,7 @@ func HasEndpoint(endpoints cache.Indexer, s *corev1.Service, node string) bool {
 	})
 }
 
-// TrimEndpoints leaves of an EndpointSlice on which nodes it has ready endpoints. It is
-// a transform for informers.
+// TrimEndpoints is an informer transform. It keeps only the node and conditions of each endpoint.
 func TrimEndpoints(obj any) (any, error) {
 	slice, ok := obj.(*discoveryv1.EndpointSlice)
 	if !ok {

@@ -14,8 +14,8 @@ import (
 	utilnet "k8s.io/utils/net"
 )
 
-// Pool is a set of addresses that nodes announce for Services. The zero value has none.
-// It is the value of a flag, which may be given several times.
+// Pool is a set of addresses that nodes announce for Services. The zero value is empty. It
+// implements a repeatable flag.
 type Pool struct{ set *netipx.IPSet }
 
 // Type names the values of the flag.
@@ -102,8 +102,8 @@ func parseRange(text string) (netipx.IPRange, error) {
 	return r, nil
 }
 
-// PoolOf joins the pools that Nodes have in [PoolAnnotation]. What cannot be read, as a
-// later version may have written it, is left out.
+// PoolOf returns the union of the Nodes' [PoolAnnotation]. It skips values that it cannot parse,
+// because a later version may have written them.
 func PoolOf(nodes ...*corev1.Node) Pool {
 	var p Pool
 	for _, n := range nodes {
@@ -143,9 +143,9 @@ func (p *Pool) networks(family corev1.IPFamily) []netip.Prefix {
 	return out
 }
 
-// Serves reports whether a Service that [Serves] is true for gets addresses of the
-// pool, not of nodes. Without a class it does while the pool has addresses of its
-// families, unless it asks for others.
+// Serves reports whether a Service that passes the function [Serves] gets pool addresses rather
+// than node addresses. A Service without a class does if the pool has addresses of its families,
+// unless it requests only addresses outside the pool.
 func (p *Pool) Serves(s *corev1.Service) bool {
 	if class := s.Spec.LoadBalancerClass; class != nil {
 		return *class == PoolClass
@@ -160,9 +160,9 @@ func (p *Pool) Serves(s *corev1.Service) bool {
 // largest bounds how many addresses of one network are tried.
 const largest = 32 // bits
 
-// pick returns a free address of the family, or none. The Service decides where the
-// search begins: two leaders on both sides of a partition rarely give one address to
-// two Services, and the same one to one Service.
+// pick returns a free address of the family, or the zero Addr. The search starts at a hash of the
+// Service's UID. Leaders on two sides of a partition therefore usually give a Service the same
+// address, and rarely give one address to two Services.
 func (p *Pool) pick(id types.UID, family corev1.IPFamily, used func(netip.Addr) bool) netip.Addr {
 	networks := p.networks(family)
 	var total uint64
@@ -189,8 +189,8 @@ func (p *Pool) pick(id types.UID, family corev1.IPFamily, used func(netip.Addr) 
 	return netip.Addr{}
 }
 
-// isReserved reports whether an address is likely to mean a network, all its machines
-// or its routers. Such an address is given only to who asks for it.
+// isReserved reports whether an address is probably a network, broadcast or router anycast address.
+// Such an address is assigned only on request.
 func isReserved(a netip.Addr) bool {
 	if a.Is4() {
 		last := a.As4()[3]

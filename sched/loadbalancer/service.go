@@ -17,15 +17,15 @@ const (
 	// Class is the loadBalancerClass of Services that want addresses of nodes. Those
 	// without a class get them, too, while no node has a pool.
 	Class = "moot.local/nodes"
-	// PoolClass is that of Services that want addresses of the pool and no others.
+	// PoolClass is the loadBalancerClass of Services that want only pool addresses.
 	PoolClass = "moot.local/pool"
-	// RequestAnnotation of a Service lists the addresses that it asks for, with commas
-	// between them. It goes before spec.loadBalancerIP.
+	// RequestAnnotation of a Service lists the addresses that it requests, separated by commas. It
+	// overrides spec.loadBalancerIP.
 	RequestAnnotation = "moot.local/load-balancer-ips"
 	// PoolAnnotation of a Node lists the addresses that it announces, see [Pool].
 	PoolAnnotation = "moot.local/load-balancer-pool"
-	// Annotation of a Node lists the ports that it has reserved, see [FormatPorts]. A
-	// node without it gives no addresses.
+	// Annotation of a Node lists the ports that it has reserved, see [FormatPorts]. Services do not
+	// get the addresses of a node without it.
 	Annotation = "moot.local/load-balancer-ports"
 	// Manager is the field manager that writes addresses into the status of Services.
 	Manager = "moot-load-balancer"
@@ -93,7 +93,7 @@ func Requested(s *corev1.Service) ([]netip.Addr, error) {
 	return out, nil
 }
 
-// request returns what the Service asks for, and where it does.
+// request returns the requested addresses, and the field that they come from.
 func request(s *corev1.Service) (text, where string) {
 	if text := s.Annotations[RequestAnnotation]; text != "" {
 		return text, "the annotation " + RequestAnnotation
@@ -101,23 +101,23 @@ func request(s *corev1.Service) (text, where string) {
 	return s.Spec.LoadBalancerIP, "spec.loadBalancerIP"
 }
 
-// Serves reports whether the Service gets addresses of nodes or of the pool. It does not
-// if it has another class, or if another controller has written addresses into its
-// status: they stay, also when they are a node's.
+// Serves reports whether Moot assigns the Service's addresses. It does not if the Service has
+// another class, or if another controller has written addresses into its status, even a node's
+// addresses.
 func Serves(s *corev1.Service) bool {
 	class := s.Spec.LoadBalancerClass
 	return s.Spec.Type == corev1.ServiceTypeLoadBalancer && (class == nil || *class == Class || *class == PoolClass) &&
 		(len(s.Status.LoadBalancer.Ingress) == 0 || slices.ContainsFunc(s.ManagedFields, isOurs))
 }
 
-// isOurs reports whether the addresses in a Service's status are ours. The API server
-// takes the field out of the entry as soon as somebody else changes it.
+// isOurs reports whether a managed fields entry shows that Moot wrote the addresses in a Service's
+// status. The API server removes the field from the entry when another manager changes it.
 func isOurs(e metav1.ManagedFieldsEntry) bool {
 	return e.Manager == Manager && e.FieldsV1 != nil && bytes.Contains(e.FieldsV1.GetRawBytes(), []byte(`"f:ingress"`))
 }
 
-// Trim leaves of a Service what this package looks at. It is a transform for
-// informers.
+// Trim is an informer transform. It drops the metadata of a Service that this package does not
+// read.
 func Trim(obj any) (any, error) {
 	if s, ok := obj.(*corev1.Service); ok {
 		s.ManagedFields = slices.DeleteFunc(s.ManagedFields, func(e metav1.ManagedFieldsEntry) bool { return !isOurs(e) })

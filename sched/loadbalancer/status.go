@@ -7,11 +7,11 @@ import (
 	apiequality "k8s.io/apimachinery/pkg/api/equality"
 )
 
-// notFree is the error of a port, in a Service's status, that a node cannot give.
+// notFree is the error in a Service's status for a port that is in use on a node.
 const notFree = "moot.local/PortNotFree"
 
-// HasPortAt reports whether the Service of the status has the port at this address. An
-// address that lists no ports has all of them.
+// HasPortAt reports whether the Service has the port at this address. An address that lists no
+// ports has all of them.
 func HasPortAt(i corev1.LoadBalancerIngress, p Port) bool {
 	return len(i.Ports) == 0 || slices.ContainsFunc(i.Ports, func(s corev1.PortStatus) bool {
 		return s.Error == nil && s.Port == p.Number && s.Protocol == p.Protocol
@@ -34,7 +34,7 @@ func portsGiven(s *corev1.Service) []Port {
 	return out
 }
 
-// Ingress returns what the Service's status is to say.
+// Ingress returns the desired ingress list of the Service's status.
 func (a Assignment) Ingress() []corev1.LoadBalancerIngress {
 	out := []corev1.LoadBalancerIngress{}
 	for _, address := range a.Addresses {
@@ -60,7 +60,7 @@ func (a Assignment) portStatus(address string) []corev1.PortStatus {
 	return out
 }
 
-// Done reports whether the Service's status says it already.
+// Done reports whether the Service's status already matches the assignment.
 func (a Assignment) Done() bool {
 	return slices.Equal(Addresses(a.Service), a.Addresses) &&
 		!slices.ContainsFunc(a.Service.Status.LoadBalancer.Ingress, func(i corev1.LoadBalancerIngress) bool {

@@ -6,7 +6,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// maxOwners bounds a chain of owners, which may be a circle.
+// maxOwners limits the length of an owner chain, which may be a cycle.
 const maxOwners = 5
 
 // Lookup returns the object that a reference names, or nil if there is none.

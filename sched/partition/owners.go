@@ -42,7 +42,7 @@ type Owners struct {
 	resources sync.Map // schema.GroupVersionKind → metav1.APIResource; only kinds that exist
 }
 
-// NewOwners needs the right to list all resources.
+// NewOwners returns an Owners. config needs permission to list all resources.
 func NewOwners(config *rest.Config) (*Owners, error) {
 	config = rest.CopyConfig(config)
 	config.QPS, config.Timeout = -1, lookupTimeout // the API server is in the same process
@@ -88,12 +88,14 @@ func Matches(ref metav1.OwnerReference, object metav1.Object) bool {
 	return ref.UID == "" || ref.UID == object.GetUID()
 }
 
-// resourceOf returns one without a name for a kind that is no workload or does not exist.
+// resourceOf returns the resource of a kind. Its name is empty if the kind does not exist or is not
+// a workload.
 func (o *Owners) resourceOf(kind schema.GroupVersionKind) (none metav1.APIResource, err error) {
 	if known, ok := o.resources.Load(kind); ok {
 		return known.(metav1.APIResource), nil
 	}
-	// Users write these, and they become a path. The core group has no further workloads.
+	// Group and version come from users and become part of a URL. The core group fails this check
+	// too; it has no other workloads.
 	if len(validation.IsDNS1123Subdomain(kind.Group))+len(validation.IsDNS1123Label(kind.Version)) > 0 {
 		return none, nil
 	}

@@ -1,8 +1,8 @@
-// Package partition says whether a pod may run on both sides of a network partition.
+// Package partition decides whether a pod may run on both sides of a network partition.
 //
-// The policy is that of the pod, of its workload, of its namespace, or the default of its kind of
-// workload. What a pod inherits is noted on it, so [Of] needs nothing but the pod. Only [Owners]
-// talks to the API.
+// The policy comes from the pod, its workload, its namespace or the default for its kind of
+// workload, in this order. An inherited policy is stored in an annotation on the pod, so [Of] needs
+// only the pod. Only [Owners] calls the API.
 package partition
 
 import (
@@ -15,7 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
-// Policy is a partition policy. The empty one stands for none that was chosen.
+// Policy is a partition policy. It is empty if none was chosen.
 type Policy string
 
 // The policies.
@@ -27,11 +27,12 @@ const (
 const (
 	// Annotation chooses the policy of a pod, a workload, a namespace or a Lease.
 	Annotation = "moot.local/partition-policy"
-	// Inherited is where the API server notes on a pod what its workload or namespace has chosen.
+	// Inherited is the annotation in which the API server stores the policy of a pod's workload or
+	// namespace.
 	Inherited = "moot.local/inherited-partition-policy"
 
-	// OnNodeLoss, on a claim or a StorageClass, says what becomes of a volume that only a lost
-	// node can use: Wait or StartEmpty.
+	// OnNodeLoss is an annotation on a claim or a StorageClass. It says what happens to a volume
+	// that only a lost node can use: Wait or StartEmpty.
 	OnNodeLoss = "moot.local/on-node-loss"
 	Wait       = "wait"
 	StartEmpty = "start-empty"
@@ -49,7 +50,7 @@ func Validate(annotations map[string]string, path *field.Path) (invalid field.Er
 	return invalid
 }
 
-// Parse returns no policy for an invalid value, which only an older version can have stored.
+// Parse returns the empty Policy for an invalid value. Only an older version can have stored one.
 func Parse(value string) Policy {
 	if p := Policy(value); p == Once || p == Everywhere {
 		return p
@@ -96,7 +97,7 @@ func OfMeta(pod metav1.Object, hasClaims bool) Policy {
 	return Everywhere
 }
 
-// IsCustom reports whether an owner is no built-in workload.
+// IsCustom reports whether an owner is a custom resource rather than a built-in workload.
 func IsCustom(owner *metav1.OwnerReference) bool {
 	return !slices.Contains([]string{"", "apps", "batch"}, schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind).Group)
 }

@@ -1,0 +1,92 @@
+package sched
+
+import "time"
+
+// NodeState is a node's state according to the cluster membership.
+type NodeState string
+
+// The states of a node. The values match those of the membership.
+const (
+	NodeAlive      NodeState = "alive"
+	NodeSuspect    NodeState = "suspect"    // not answering; may be back at once
+	NodeRestarting NodeState = "restarting" // announced a restart; no pods move before NodeHealth.Until
+	NodeDead       NodeState = "dead"       // declared dead, or not seen since this node started
+	NodeLeft       NodeState = "left"       // left the cluster or was removed
+)
+
+// NodeHealth is one member as this node's membership sees it.
+type NodeHealth struct {
+	Name  string // also the name of its Node object
+	State NodeState
+	Since time.Time // when State began, by this node's clock
+	Until time.Time // the end of an announced restart; zero otherwise
+	// Silent is when a suspect or dead member stopped answering. Zero means Since.
+	Silent time.Time
+
+	// Birth identifies one run of the member's daemon. It is only compared for equality.
+	Birth uint64
+
+	// Unheard is set for a dead member that this daemon has not seen since it started. The member
+	// may be starting too, so it gets extra time.
+	Unheard bool
+
+	// KubeletDown is set if the member is alive but its kubelet is not running. Its Node is marked
+	// as lost after Config.NodeGrace.
+	KubeletDown bool
+	// kubeletDownSince is when this term first saw KubeletDown.
+	kubeletDownSince time.Time
+}
+
+// silentSince returns when the node's pods became unreachable.
+func (m NodeHealth) silentSince() time.Time {
+	if m.Silent.IsZero() {
+		return m.Since
+	}
+	return m.Silent
+}
+
+// Verdict is what the leader does about a node.
+type Verdict string
+
+// The verdicts.
+const (
+	VerdictKeep    Verdict = "keep"    // healthy: renew its Lease, undo the leader's changes
+	VerdictSuspect Verdict = "doubt"   // suspect: remove its pods from the endpoints
+	VerdictWait    Verdict = "wait"    // restarting: keep its pods, schedule no new ones
+	VerdictHold    Verdict = "hold"    // mass failure: not ready; pods that may run twice move, the others wait
+	VerdictExpect  Verdict = "expect"  // death is unconfirmed: not ready, all pods wait
+	VerdictEvict   Verdict = "evict"   // dead: not ready, all pods move
+	VerdictRemove  Verdict = "remove"  // left: Node object, Lease and pods are deleted
+	VerdictAbandon Verdict = "abandon" // its kubelet is down: not ready after a while, and then all pods move
+)
+
+// Report describes what a term is doing about nodes. It is shown to users.
+type Report struct {
+	Term  uint64       `json:"term"`
+	Since time.Time    `json:"since"`           // start of the term
+	Held  []string     `json:"held,omitempty"`  // nodes lost in a mass failure; see NodeReport.Waiting
+	Until time.Time    `json:"until,omitzero"`  // when the first of their waits ends
+	Nodes []NodeReport `json:"nodes,omitempty"` // in order of name
+	// Volumes has a line for each pod that waits for a volume on a lost node.
+	Volumes []string `json:"volumes,omitempty"`
+}
+
+// NodeReport is what a term does about one node.
+type NodeReport struct {
+	Name    string    `json:"name"`
+	Verdict Verdict   `json:"verdict"`
+	Since   time.Time `json:"since"` // when the verdict was reached
+	// Unready counts the node's pods that the leader removed from the endpoints.
+	Unready int `json:"unready,omitempty"`
+	// Replacing counts its pods that are still to be replaced elsewhere.
+	Replacing int `json:"replacing,omitempty"`
+	// Waiting counts the pods that wait until the node is back or until WaitsUntil. Why is the
+	// reason.
+	Waiting    int       `json:"waiting,omitempty"`
+	Why        string    `json:"why,omitempty"`
+	WaitsUntil time.Time `json:"waitsUntil,omitzero"`
+	// WaitingOnce counts its pods that must not run twice and stay, because of WhyOnce.
+	WaitingOnce int    `json:"waitingOnce,omitempty"`
+	WhyOnce     string `json:"whyOnce,omitempty"`
+	Error       string `json:"error,omitempty"` // the last failed action
+}
