@@ -20,60 +20,33 @@ import (
 	"github.com/mootkube/moot/sched"
 )
 
-// grant is a cluster role and the group of client certificates that has it.
-type grant struct {
+// roleBinding binds a ClusterRole to a group of client certificates.
+type roleBinding struct {
 	role    string
 	group   string
-	binding string              // its name; "": the group's
-	rules   []rbacv1.PolicyRule // nil: the role is upstream's
-	readers bool                // who may view a namespace has it there, too
+	binding string              // name of the binding; the default is the group's name
+	rules   []rbacv1.PolicyRule // nil if the role is one of upstream's
+	readers bool                // aggregate the role into view, edit and admin
 }
 
-// grants is the least that the API server itself and the leader need; other
-// parts of the daemon bring theirs along.
-func grants() []grant {
-	rule := func(group string, verbs []string, resources ...string) rbacv1.PolicyRule {
-		return rbacv1.PolicyRule{APIGroups: []string{group}, Resources: resources, Verbs: verbs}
-	}
-	named := func(verbs []string, resource, name string) rbacv1.PolicyRule {
-		return rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{resource}, ResourceNames: []string{name}, Verbs: verbs}
-	}
-	return []grant{
+// roleBindings returns the roles of the API server and of the leader. The leader's permissions
+// are defined in sched/permissions.go. The daemon's other components create their own roles.
+func roleBindings() []roleBinding {
+	bindings := []roleBinding{
 		{role: "system:kubelet-api-admin", group: pki.GroupKubeletAPI},
 		{role: "moot:usage", group: pki.GroupKubeletAPI, binding: "moot:usage", readers: true, rules: []rbacv1.PolicyRule{
-			rule("metrics.k8s.io", []string{"get", "list"}, "nodes", "pods"),
+			{APIGroups: []string{"metrics.k8s.io"}, Resources: []string{"nodes", "pods"}, Verbs: []string{"get", "list"}},
 		}},
-		{role: "moot:leader", group: pki.GroupLeader, rules: []rbacv1.PolicyRule{
-			rule("", []string{"get", "create", "update"}, "endpoints"),
-			rule("discovery.k8s.io", []string{"list", "create", "update", "delete"}, "endpointslices"),
-			// The addresses of Services.
-			rule("", []string{"list", "watch", "update"}, "services"),
-			rule("", []string{"patch"}, "services/status"),
-			rule("discovery.k8s.io", []string{"watch"}, "endpointslices"),
-			rule("", []string{"create", "patch"}, "events"),
-			rule("networking.k8s.io", []string{"list", "watch"}, "servicecidrs"),
-			rule("networking.k8s.io", []string{"list", "watch", "create", "delete"}, "ipaddresses"),
-			rule("events.k8s.io", []string{"create", "patch", "update"}, "events"),
-			// What it does about nodes by what the membership says of them.
-			rule("", []string{"list", "watch", "patch", "delete"}, "nodes", "pods"),
-			rule("", []string{"get"}, "pods"), // upstream's eviction
-			rule("", []string{"patch"}, "nodes/status", "pods/status"),
-			rule("", []string{"delete"}, "persistentvolumeclaims"), // those that may start empty
-			rule("coordination.k8s.io", []string{"get", "create", "patch", "delete"}, "leases"),
-			// How many machines there are.
-			named([]string{"get", "list", "watch"}, "secrets", sched.ProviderSecret),
-			named([]string{"create", "patch", "delete"}, "configmaps", sched.ScalingConfigMap),
-			rule("", []string{"create"}, "pods/eviction"),
-			rule("apps", []string{"list", "watch"}, "daemonsets"),
-		}},
-		// It finds out where pods fit as the scheduler does.
-		{role: "system:kube-scheduler", group: pki.GroupLeader, binding: "moot:leader:scheduler"},
-		{role: "system:volume-scheduler", group: pki.GroupLeader, binding: "moot:leader:volumes"},
+		{role: "moot:leader", group: pki.GroupLeader, rules: sched.LeaderRules()},
 	}
+	for binding, role := range sched.LeaderUpstreamRoles() {
+		bindings = append(bindings, roleBinding{role: role, group: pki.GroupLeader, binding: binding})
+	}
+	return bindings
 }
 
-// ensureRoles is a start-up hook beside upstream's own RBAC bootstrap: it makes
-// what is missing and keeps what an administrator added.
+// ensureRoles is a post-start hook like upstream's RBAC bootstrap. It creates missing roles and
+// rules, and keeps the rules that an administrator added.
 func ensureRoles(hook genericapiserver.PostStartHookContext) error {
 	client, err := kubernetes.NewForConfig(hook.LoopbackClientConfig)
 	if err != nil {
@@ -85,15 +58,15 @@ func ensureRoles(hook genericapiserver.PostStartHookContext) error {
 		return last == nil, nil
 	})
 	if err != nil && hook.Err() == nil {
-		// An error would end the process; the node works without, and the
+		// Returning an error would end the process. The node can run without the roles, and the
 		// next start tries again.
-		klog.FromContext(hook).Error(errors.Join(err, last), "Roles of the daemon's parts are incomplete")
+		klog.FromContext(hook).Error(errors.Join(err, last), "Cannot create all RBAC roles of the daemon")
 	}
 	return nil
 }
 
 func reconcileRoles(client kubernetes.Interface) error {
-	for _, g := range grants() {
+	for _, g := range roleBindings() {
 		labels := map[string]string{"app.kubernetes.io/managed-by": "moot"}
 		if g.rules != nil {
 			role := &rbacv1.ClusterRole{ObjectMeta: metav1.ObjectMeta{Name: g.role, Labels: maps.Clone(labels)}, Rules: g.rules}
