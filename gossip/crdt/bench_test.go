@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// podUpdate is a pod and the same after a report of its kubelet.
+// podUpdate returns a pod before and after a status update from its kubelet.
 func podUpdate(tb testing.TB) (held, value []byte) {
 	tb.Helper()
 	pod := parseObject(sampleObjects(tb)["pod-web-0"])
@@ -40,8 +40,7 @@ func BenchmarkPut(b *testing.B) {
 	b.ReportMetric(float64(len(r.Meta)), "metabytes")
 }
 
-// BenchmarkMergeFast is what a replica does with a change that follows on what
-// it holds: the values are not looked at.
+// BenchmarkMergeFast merges a change that directly follows the current record. No value is decoded.
 func BenchmarkMergeFast(b *testing.B) {
 	held, value := podUpdate(b)
 	first := Put(nil, []byte("k"), held, Dot{1, 1}, 1, Change{})
@@ -69,8 +68,8 @@ func BenchmarkMergeSlow(b *testing.B) {
 	}
 }
 
-// TestMergeFastPath holds what the replicas count on: a change that follows on
-// what is held costs no look at the values.
+// TestMergeFastPath checks that a change that directly follows the current record is merged without
+// decoding the values. Replication depends on that for its speed.
 func TestMergeFastPath(t *testing.T) {
 	held, value := podUpdate(t)
 	first := Put(nil, []byte("k"), held, Dot{1, 1}, 1, Change{})

@@ -5,9 +5,8 @@ import (
 	"testing"
 )
 
-// TestWritesAreBounded has many writers change ever other places of one object:
-// what the record keeps of them is bounded, and nothing is lost between
-// replicas that hear of each other.
+// TestWritesAreBounded has many writers change different fields of one object. The record's size
+// must stay bounded, and replicas that stay in sync must lose nothing.
 func TestWritesAreBounded(t *testing.T) {
 	value := func(n int) []byte {
 		data := &node{kind: object}
@@ -26,7 +25,7 @@ func TestWritesAreBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := len(s.lives[0].claims.tags()); n > maxWrites+1 {
+	if n := len(s.incarnations[0].writers.tags()); n > maxWrites+1 {
 		t.Errorf("%d writes are kept", n)
 	}
 	side := Put(r, r.Key, value(201), Dot{99, 1}, 1, DescribeChange(r.Value, value(201), nil))
@@ -41,19 +40,19 @@ func TestWritesAreBounded(t *testing.T) {
 	}
 }
 
-// TestPlacesAreBounded has one writer put in and take out places without end:
-// the record does not remember them all.
-func TestPlacesAreBounded(t *testing.T) {
+// TestFieldsAreBounded has one writer keep adding and removing fields. The record must not remember
+// them all.
+func TestFieldsAreBounded(t *testing.T) {
 	value := func(n int) []byte {
 		return fmt.Appendf(nil, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"uid":"u","name":"x","annotations":{"a%d":"v"}}}`, n)
 	}
 	r := Put(nil, []byte("k"), value(0), Dot{1, 1}, 1, Change{})
 	largest := 0
-	for i := range 2 * maxClaims {
+	for i := range 2 * maxTags {
 		r = Put(r, r.Key, value(i+1), Dot{1, uint64(i + 2)}, 1, DescribeChange(r.Value, value(i+1), nil))
 		largest = max(largest, len(r.Meta))
 	}
-	if largest > 40*maxClaims {
+	if largest > 40*maxTags {
 		t.Errorf("the state grew to %d bytes", largest)
 	}
 	if err := r.Valid(); err != nil {
@@ -61,7 +60,7 @@ func TestPlacesAreBounded(t *testing.T) {
 	}
 }
 
-func TestStampFollowsWhatIsHeld(t *testing.T) {
+func TestTimestampExceedsCurrentRecord(t *testing.T) {
 	a := Put(nil, []byte("k"), []byte("x"), Dot{1, 1}, 100, Change{})
 	b := Put(a, a.Key, []byte("y"), Dot{2, 1}, 5, Change{})
 	if b.Stamp != 101 {

@@ -8,10 +8,10 @@ import (
 
 //go:generate go run gen_builtin.go
 
-// kinds is a schema by apiVersion and kind.
+// kinds is a [Schema] that maps apiVersion and kind to a type.
 type kinds map[[2]string]*Type
 
-// Builtin returns the schema of the kinds that Kubernetes itself brings.
+// Builtin returns the schema of the built-in Kubernetes kinds.
 func Builtin() Schema {
 	lines := strings.Split(builtinTypes, "\n")
 	types := make([]*Type, len(lines)+1)
@@ -29,7 +29,7 @@ func Builtin() Schema {
 	return all
 }
 
-// withMetadata returns the type of a kind, metadata being as all have it.
+// withMetadata returns a copy of t with the standard type for its metadata field.
 func withMetadata(t *Type) *Type {
 	root := Type{}
 	if t != nil {
@@ -43,7 +43,7 @@ func withMetadata(t *Type) *Type {
 	return &root
 }
 
-// read sets t to what a line of the table says.
+// read fills t from one line of builtinTypes.
 func (t *Type) read(line string, types []*Type) {
 	words := strings.Fields(line)
 	for i := 0; i < len(words); i++ {

@@ -1,36 +1,33 @@
 package crdt
 
-// Change says what a local write did to an object. The zero Change stands for a
-// write of the whole value of which nothing is known yet.
+// Change describes what a local write did to an object. The zero Change means that the write
+// replaces the whole value and has not been analysed yet.
 type Change struct {
 	UID        string // metadata.uid of the new value
 	APIVersion string // apiVersion of the new value
 	Generation int64  // metadata.generation of the new value
-	Step       int64  // by how much the generation is above the old value's
-	Paths      []byte // encoded set of the places the write changed, empty for the whole value
+	Step       int64  // new generation minus old generation
+	Paths      []byte // encoded set of changed fields; empty if the whole value changed
 }
 
 func (ch *Change) isZero() bool {
 	return ch.UID == "" && ch.APIVersion == "" && ch.Generation == 0 && ch.Step == 0 && len(ch.Paths) == 0
 }
 
-// Schema knows how the lists and maps of a kind are to be merged. It must be
-// safe for concurrent use. Only the writer of a change consults it: what it
-// said travels with the change.
+// Schema describes how to merge the lists and maps of a kind. It must be safe for concurrent use.
+// Only the node that writes a change consults it; the result is replicated with the change.
 type Schema interface {
-	// Type returns the root type of objects of apiVersion and kind, nil when
-	// it is not known.
+	// Type returns the root type for apiVersion and kind, or nil if the kind is unknown.
 	Type(apiVersion, kind string) *Type
 }
 
-// DescribeChange compares a value to be written with the one it replaces and
-// says what it changes. It is meant to run in the writer's goroutine: it
-// decodes both values. held is empty when the key holds nothing; schema may be
-// nil.
+// DescribeChange compares a new value with the current one and returns the difference. It decodes
+// both values, so call it in the writer's goroutine. current is empty if the key does not exist.
+// schema may be nil.
 //
-// The change holds for exactly this held value. When another one is there at
-// the commit, describe the change again.
-func DescribeChange(held, value []byte, schema Schema) Change {
+// The result is valid only for this current value. If the value is different at commit time, call
+// DescribeChange again.
+func DescribeChange(current, value []byte, schema Schema) Change {
 	now := parseObject(value)
 	if now == nil {
 		return Change{}
@@ -41,10 +38,10 @@ func DescribeChange(held, value []byte, schema Schema) Change {
 		Generation: now.at("metadata", "generation").integer(),
 	}
 	if len(ch.UID) > maxNameBytes || len(ch.APIVersion) > maxNameBytes {
-		return Change{} // no object of Kubernetes' has such
+		return Change{} // no Kubernetes object has such long names
 	}
 	ch.Step = ch.Generation
-	old := parseObject(held)
+	old := parseObject(current)
 	if old == nil || old.at("metadata", "uid").text() != ch.UID {
 		return ch
 	}
@@ -54,7 +51,7 @@ func DescribeChange(held, value []byte, schema Schema) Change {
 		return ch
 	}
 	t := rootOf(schema, ch.APIVersion, kind)
-	if t.atomic || !orderly(old) || !orderly(now) {
+	if t.atomic || !hasMergeableMetadata(old) || !hasMergeableMetadata(now) {
 		return ch
 	}
 	p := diffObjects(old, now, t)
@@ -62,20 +59,20 @@ func DescribeChange(held, value []byte, schema Schema) Change {
 		p = &paths{}
 	}
 	p.forget("metadata", "generation")
-	tie(p, old, now, ch.APIVersion, kind)
+	applyMergeRules(p, old, now, ch.APIVersion, kind)
 	ch.Paths = p.encode()
 	return ch
 }
 
-// forget takes a member out of the set.
+// forget removes the field parent.name from the set.
 func (p *paths) forget(parent, name string) {
-	i, ok := findKid(p.kids, parent)
+	i, ok := findChild(p.children, parent)
 	if !ok {
 		return
 	}
-	at := p.kids[i].at
-	if j, ok := findKid(at.kids, name); ok {
-		at.kids = append(at.kids[:j], at.kids[j+1:]...)
+	at := p.children[i].at
+	if j, ok := findChild(at.children, name); ok {
+		at.children = append(at.children[:j], at.children[j+1:]...)
 		p.prune()
 	}
 }

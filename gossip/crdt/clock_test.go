@@ -28,7 +28,7 @@ func TestClock(t *testing.T) {
 	if c, err = c.Observe(testTime.Add(time.Second), at(2*time.Second), 5*time.Second); err != nil {
 		t.Fatal(err)
 	}
-	tick(time.Second, 2*time.Second, 1) // after what was seen
+	tick(time.Second, 2*time.Second, 1) // after the observed timestamp
 	if got := c.Ahead(testTime.Add(time.Second)); got != time.Second {
 		t.Errorf("clock is %v ahead, want 1s", got)
 	}

@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// Bounds of what [DecodeRecord] accepts.
+// Size limits of [DecodeRecord].
 const (
 	MaxKeyBytes     = 64 << 10
 	MaxValueBytes   = 64 << 20
@@ -29,7 +29,7 @@ const (
 	fieldOrigin
 	fieldSeq
 	fieldStamp
-	_ // the parent's origin, sequence and stamp, until format 2
+	_ // reserved: the parent's origin, sequence and timestamp before format 2
 	_
 	_
 	fieldCreate
@@ -39,21 +39,20 @@ const (
 	fieldDeadline
 	fieldUID
 	fieldAPIVersion
-	_ // the paths of one change, until format 2
+	_ // reserved: the paths of one change before format 2
 	fieldMeta
 )
 
-// AppendRecord appends the encoding of r to b. Equal records encode equally.
-// The value comes last but for Unknown, so that a reader of the header alone
-// need not touch it.
+// AppendRecord appends the encoding of r to b. Equal records have equal encodings. The value comes
+// after all known fields, so a reader that needs only the header can stop before it.
 func AppendRecord(b []byte, r *Record) []byte {
 	b = appendHeader(b, r, true)
 	b = appendBytes(b, fieldValue, r.Value)
 	return append(b, r.Unknown...)
 }
 
-// AppendSent appends the encoding of what another replica is to get of r, but
-// for the value, to b: the revisions and the version are those of this one.
+// AppendSent appends the encoding of r for another replica to b. It omits the value, and also the
+// revisions and the version, which are local to this replica.
 func AppendSent(b []byte, r *Record) []byte { return append(appendHeader(b, r, false), r.Unknown...) }
 
 func appendHeader(b []byte, r *Record, local bool) []byte {
@@ -100,9 +99,8 @@ func appendFixed(b []byte, n protowire.Number, v uint64) []byte {
 	return protowire.AppendFixed64(b, v)
 }
 
-// DecodeRecord decodes one record. The result shares memory with b. It fails
-// with [ErrMalformed] on bytes that are no record, break a bound or decode to a
-// record that is not valid; it never panics.
+// DecodeRecord decodes one record. The result shares memory with b. It returns [ErrMalformed] if b
+// is not a record, exceeds a size limit or decodes to an invalid record. It never panics.
 func DecodeRecord(b []byte) (*Record, error) {
 	r := &Record{}
 	if err := r.decode(b); err != nil {
@@ -111,15 +109,15 @@ func DecodeRecord(b []byte) (*Record, error) {
 	return r.decoded()
 }
 
-// DecodeSent decodes what [AppendSent] wrote, as [DecodeRecord] does, and gives
-// the record its value.
+// DecodeSent is like [DecodeRecord] for the output of [AppendSent]. It sets the record's value to
+// value.
 func DecodeSent(b, value []byte) (*Record, error) {
 	r := &Record{}
 	if err := r.decode(b); err != nil {
 		return nil, err
 	}
 	if len(r.Value) > 0 || r.Mod != 0 || r.Create != 0 || r.Version != 0 || len(value) > MaxValueBytes {
-		return nil, fmt.Errorf("decode record: %w: a value too many or too large, or revisions of another replica", ErrMalformed)
+		return nil, fmt.Errorf("decode record: %w: unexpected or oversized value, or revisions of another replica", ErrMalformed)
 	}
 	if len(value) > 0 {
 		r.Value = value
@@ -127,8 +125,8 @@ func DecodeSent(b, value []byte) (*Record, error) {
 	return r.decoded()
 }
 
-// ValueOf returns the value in an encoded record, which shares memory with b, and looks at
-// nothing else in it.
+// ValueOf returns the value of an encoded record without decoding the other fields. The result
+// shares memory with b.
 func ValueOf(b []byte) ([]byte, error) {
 	for len(b) > 0 {
 		num, typ, n := protowire.ConsumeTag(b)
@@ -177,7 +175,7 @@ func (r *Record) decode(b []byte) error {
 	return nil
 }
 
-// decoded is r if what was read is a record.
+// decoded validates a freshly decoded r and returns it.
 func (r *Record) decoded() (*Record, error) {
 	if err := r.Valid(); err != nil {
 		return nil, fmt.Errorf("decode record: %w: %w", ErrMalformed, err)

@@ -54,7 +54,7 @@ func TestRecordRoundTrip(t *testing.T) {
 			t.Fatalf("value alone: %q, %v, want %q", value, err, want.Value)
 		}
 		sent := *want
-		sent.Create, sent.Mod, sent.Version = 0, 0, 0 // what is local to a replica
+		sent.Create, sent.Mod, sent.Version = 0, 0, 0 // these are local to a replica
 		if got, err = DecodeSent(AppendSent(nil, want), want.Value); err != nil || !reflect.DeepEqual(got, &sent) {
 			t.Fatalf("sent\n got %+v, %v\nwant %+v", got, err, &sent)
 		}

@@ -11,38 +11,39 @@ import (
 	"strings"
 )
 
-// Rules by which a conflict was decided, as they stand in [Conflict.Rule].
+// Values of [Conflict.Rule]: the rule that decided a conflict.
 const (
-	RuleNewest  = "newest"  // both sides changed the place: the newer write stays
-	RuleWhole   = "whole"   // what is around the place was replaced or removed on the other side
-	RuleOldest  = "oldest"  // both sides created the object: the older one stays
-	RuleDeleted = "deleted" // the object was deleted on the other side
-	// RuleUnanswered: a leader failed during the write, and nobody was told that it succeeded.
+	RuleNewest  = "newest"  // both sides changed the field; the newer write wins
+	RuleWhole   = "whole"   // the other side replaced or removed a parent of the field
+	RuleOldest  = "oldest"  // both sides created the object; the older one wins
+	RuleDeleted = "deleted" // the other side deleted the object
+	// RuleUnanswered means that a leader failed during the write, and no client was told that the
+	// write succeeded.
 	RuleUnanswered = "unanswered"
 )
 
-// maxLostPlaces bounds how many places below one that was replaced are listed
-// one by one. Beyond, the whole of it is listed once.
-const maxLostPlaces = 16
+// maxLostFields limits how many conflicts are reported below one replaced field. Above the limit,
+// one conflict covers the whole field.
+const maxLostFields = 16
 
-// Conflict says what one join of concurrent changes did not keep. Its JSON
-// form is the same on every replica that finds it.
+// Conflict describes a value that was discarded in a join of concurrent changes. Every replica that
+// finds the conflict produces the same JSON for it.
 type Conflict struct {
 	Key    string          `json:"key"`
-	UID    string          `json:"uid,omitempty"`  // of the object that lost
+	UID    string          `json:"uid,omitempty"`  // of the losing object
 	Path   string          `json:"path,omitempty"` // empty for the whole object
 	Rule   string          `json:"rule"`
-	Lost   json.RawMessage `json:"lost,omitempty"` // absent: a removal lost
-	Kept   json.RawMessage `json:"kept,omitempty"` // absent: a removal stays
+	Lost   json.RawMessage `json:"lost,omitempty"` // absent if a removal lost
+	Kept   json.RawMessage `json:"kept,omitempty"` // absent if a removal won
 	LostBy Dot             `json:"lostBy,omitzero"`
 	KeptBy Dot             `json:"keptBy,omitzero"`
 	LostAt Stamp           `json:"lostAt,omitempty"`
 	KeptAt Stamp           `json:"keptAt,omitempty"`
 }
 
-// Observed reports whether what was lost is only what controllers observe and
-// will observe again: a status, which pods a Service has, or where the API
-// servers are. Other addresses without pods behind them were written by people.
+// Observed reports whether the losing value is one that controllers will compute again: a status,
+// the pods of a Service, or the addresses of the API servers. Other endpoints that refer to no pod
+// were written by users, so they do not count.
 func (c *Conflict) Observed() bool {
 	if at, ok := strings.CutPrefix(c.Path, ".status"); ok {
 		return at == "" || at[0] == '.' || at[0] == '['
@@ -58,16 +59,16 @@ func (c *Conflict) Observed() bool {
 	return false
 }
 
-// apiServers are the endpoints of default/kubernetes, which the leader keeps.
+// apiServers matches the keys of the endpoints of default/kubernetes, which the leader maintains.
 var apiServers = regexp.MustCompile(`^/registry/(services/endpoints/default/kubernetes|endpointslices/default/kubernetes-ipv[46]-[0-9]{5})$`)
 
-// targetRef leads from an address to its pod.
+// targetRef is the field that links an endpoint to its pod.
 var targetRef = []byte(`"targetRef":`)
 
 // MarshalText writes d as origin.seq.
 func (d Dot) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
-// UnmarshalText reads what MarshalText wrote.
+// UnmarshalText parses the output of MarshalText.
 func (d *Dot) UnmarshalText(text []byte) error {
 	origin, seq, ok := strings.Cut(string(text), ".")
 	o, err := strconv.ParseUint(origin, 16, 64)
@@ -79,7 +80,7 @@ func (d *Dot) UnmarshalText(text []byte) error {
 	return d.valid()
 }
 
-// sorted returns the conflicts in an order of their own.
+// sorted returns the conflicts in a deterministic order.
 func (j *joiner) sorted() []Conflict {
 	slices.SortStableFunc(j.conflicts, func(a, b Conflict) int {
 		if c := strings.Compare(a.UID, b.UID); c != 0 {
@@ -93,33 +94,33 @@ func (j *joiner) sorted() []Conflict {
 	return j.conflicts
 }
 
-// lost notes what of the losing side's news at the place is not kept. seen is
-// what the winner included, so all that is not in it is news.
-func (j *joiner) lost(lc *claims, lv *node, seen Vector, wc *claims, wv *node) {
+// noteLost records conflicts for the losing side's changes at the current field. lc and lv belong
+// to the loser, wc and wv to the winner. seen is the winner's version vector; writes that it covers
+// are not conflicts.
+func (j *joiner) noteLost(lc *writers, lv *node, seen Vector, wc *writers, wv *node) {
 	if lv.equal(wv) || isBookkeeping(j.at) {
 		return
 	}
-	by := cmp.Or(wc.wrote(), newest(wc, nil))
-	if news := lc.wrote(); !news.isZero() && (news.constant() || !news.knownTo(seen)) {
-		j.note(j.at, RuleNewest, lv, wv, news, by)
+	by := cmp.Or(wc.lastWrite(), newest(wc, nil))
+	if unseen := lc.lastWrite(); !unseen.isZero() && (unseen.constant() || !unseen.knownTo(seen)) {
+		j.note(j.at, RuleNewest, lv, wv, unseen, by)
 		return
 	}
 	var places []Conflict
 	before := len(j.conflicts)
-	j.lostBelow(lc, lv, seen, wv, by)
+	j.noteLostBelow(lc, lv, seen, wv, by)
 	places = j.conflicts[before:]
-	if len(places) > maxLostPlaces {
+	if len(places) > maxLostFields {
 		j.conflicts = j.conflicts[:before]
 		j.note(j.at, RuleWhole, lv, wv, newest(lc, seen), by)
 	}
 }
 
-// knownTo reports whether a write was seen; what creates have in common always
-// was.
+// knownTo reports whether seen covers the write. A constant tag is covered by every non-nil seen.
 func (t tag) knownTo(seen Vector) bool { return seen != nil && (t.constant() || seen.Covers(t.dot)) }
 
 // newest returns the newest tag in the tree that is not in seen.
-func newest(c *claims, seen Vector) tag {
+func newest(c *writers, seen Vector) tag {
 	var t tag
 	if c != nil {
 		c.each(func(held *tag) {
@@ -131,8 +132,8 @@ func newest(c *claims, seen Vector) tag {
 	return t
 }
 
-// lostBelow notes the places below at which the loser has news.
-func (j *joiner) lostBelow(lc *claims, lv *node, seen Vector, wv *node, by tag) {
+// noteLostBelow records conflicts for the loser's unseen writes below the current field.
+func (j *joiner) noteLostBelow(lc *writers, lv *node, seen Vector, wv *node, by tag) {
 	if lc == nil || lv.equal(wv) || isBookkeeping(j.at) {
 		return
 	}
@@ -140,15 +141,15 @@ func (j *joiner) lostBelow(lc *claims, lv *node, seen Vector, wv *node, by tag) 
 		j.note(j.at, RuleWhole, lv, wv, lc.whole, by)
 		return
 	}
-	for _, k := range lc.kids {
+	for _, k := range lc.children {
 		j.at = append(j.at, step{lc.form, k.name})
-		j.lostBelow(k.at, child(lv, lc.form, k.name), seen, child(wv, lc.form, k.name), by)
+		j.noteLostBelow(k.at, childValue(lv, lc.form, k.name), seen, childValue(wv, lc.form, k.name), by)
 		j.at = j.at[:len(j.at)-1]
 	}
 }
 
-// child returns the child of n by name.
-func child(n *node, form, name string) *node {
+// childValue returns the named child of n, or nil.
+func childValue(n *node, form, name string) *node {
 	if form == formFields {
 		return n.get(name)
 	}
@@ -176,49 +177,50 @@ func (j *joiner) note(at []step, rule string, lost, kept *node, lostBy, keptBy t
 	j.conflicts = append(j.conflicts, c)
 }
 
-// opaque notes the loss of a value that is no object.
-func (j *joiner) opaque(lose, win *life) {
-	by, kept := newest(lose.claims, nil), newest(win.claims, nil)
+// noteOpaque records the loss of a value that is not a JSON object.
+func (j *joiner) noteOpaque(lose, win *incarnation) {
+	by, kept := newest(lose.writers, nil), newest(win.writers, nil)
 	j.conflicts = append(j.conflicts, Conflict{
 		Key: j.key, UID: j.uid, Rule: RuleNewest, Lost: rawJSON(lose.value), Kept: rawJSON(win.value),
 		LostBy: by.dot, KeptBy: kept.dot, LostAt: by.stamp, KeptAt: kept.stamp,
 	})
 }
 
-// Overruled returns the conflict of two records of a key of which held stays as it is, by
-// [RuleUnanswered].
-func Overruled(held, came *Record) Conflict {
+// Overruled returns a conflict with [RuleUnanswered] for two records of one key. The current record
+// wins unchanged.
+func Overruled(current, incoming *Record) Conflict {
 	c := Conflict{
-		Key: string(held.Key), UID: came.UID, Rule: RuleUnanswered,
-		LostBy: came.Dot, KeptBy: held.Dot, LostAt: came.Stamp, KeptAt: held.Stamp,
+		Key: string(current.Key), UID: incoming.UID, Rule: RuleUnanswered,
+		LostBy: incoming.Dot, KeptBy: current.Dot, LostAt: incoming.Stamp, KeptAt: current.Stamp,
 	}
-	if !came.Deleted {
-		c.Lost = rawJSON(came.Value)
+	if !incoming.Deleted {
+		c.Lost = rawJSON(incoming.Value)
 	}
-	if !held.Deleted {
-		c.Kept = rawJSON(held.Value)
+	if !current.Deleted {
+		c.Kept = rawJSON(current.Value)
 	}
 	return c
 }
 
-// hidden notes the younger of two objects of one name.
-func (j *joiner) hidden(l, kept *life) {
-	by, older := newest(l.claims, nil), newest(kept.claims, nil)
+// noteHidden records that l, the younger of two objects with the same name, lost to kept.
+func (j *joiner) noteHidden(l, kept *incarnation) {
+	by, older := newest(l.writers, nil), newest(kept.writers, nil)
 	j.conflicts = append(j.conflicts, Conflict{
 		Key: j.key, UID: l.uid, Rule: RuleOldest, Lost: rawJSON(l.value), Kept: rawJSON(kept.value),
 		LostBy: by.dot, KeptBy: older.dot, LostAt: by.stamp, KeptAt: older.stamp,
 	})
 }
 
-// died notes a life that the side that saw seen ended, if more about it was
-// changed, without that side's knowledge, than goes with its end.
-func (j *joiner) died(l *life, seen Vector) {
-	by := newest(l.claims, seen)
-	if by.isZero() || l.onlyIn(withDeletion, seen) {
+// noteDeleted records a conflict for an incarnation that the other side deleted. seen is that
+// side's version vector. There is no conflict if the unseen writes only touched fields that a
+// deletion changes anyway.
+func (j *joiner) noteDeleted(l *incarnation, seen Vector) {
+	by := newest(l.writers, seen)
+	if by.isZero() || l.changedOnly(withDeletion, seen) {
 		return
 	}
 	c := Conflict{Key: j.key, UID: l.uid, Rule: RuleDeleted, Lost: rawJSON(l.value), LostBy: by.dot, LostAt: by.stamp}
-	if l.onlyIn(withStatus, seen) {
+	if l.changedOnly(withStatus, seen) {
 		c.Path = ".status"
 		c.Lost = nil
 		if s := parseObject(l.value).get("status"); s != nil {
@@ -228,27 +230,26 @@ func (j *joiner) died(l *life, seen Vector) {
 	j.conflicts = append(j.conflicts, c)
 }
 
-// Places that go along when a deletion is written, and when a status is, see
-// [groupsOf].
+// Fields that change together with a deletion, and together with a status update. See [groupsOf].
 var (
 	withDeletion = []string{"metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds", "metadata.finalizers",
 		"metadata.managedFields", "spec.finalizers"}
 	withStatus = append([]string{"status", "spec.nodeName", "spec.volumeName", "spec.claimRef"}, withDeletion...)
 )
 
-// onlyIn reports whether all in the life that is not in seen is in the places.
-func (l *life) onlyIn(places []string, seen Vector) bool {
-	if !l.claims.whole.knownTo(seen) || l.claims.form != formFields {
-		return newest(l.claims, seen).isZero()
+// changedOnly reports whether all writes to l that seen does not cover are within the given fields.
+func (l *incarnation) changedOnly(places []string, seen Vector) bool {
+	if !l.writers.whole.knownTo(seen) || l.writers.form != formFields {
+		return newest(l.writers, seen).isZero()
 	}
-	for _, k := range l.claims.kids {
+	for _, k := range l.writers.children {
 		if newest(k.at, seen).isZero() || slices.Contains(places, k.name) {
 			continue
 		}
 		if !k.at.whole.isZero() && !k.at.whole.knownTo(seen) {
 			return false
 		}
-		for _, m := range k.at.kids {
+		for _, m := range k.at.children {
 			if !newest(m.at, seen).isZero() && !slices.Contains(places, k.name+"."+m.name) {
 				return false
 			}
@@ -257,16 +258,17 @@ func (l *life) onlyIn(places []string, seen Vector) bool {
 	return true
 }
 
-// finished notes a life that came to its end in the join, as two that died.
-func (j *joiner) finished(l, onA, onB *life) {
-	if onA == nil || onB == nil || !l.finished() {
+// noteFinalized records conflicts for an incarnation whose deletion was completed by the join
+// itself. It treats the copy of each side as deleted by the other.
+func (j *joiner) noteFinalized(l, onA, onB *incarnation) {
+	if onA == nil || onB == nil || !l.finalized() {
 		return
 	}
-	j.died(onA, j.b.seen)
-	j.died(onB, j.a.seen)
+	j.noteDeleted(onA, j.b.seen)
+	j.noteDeleted(onB, j.a.seen)
 }
 
-// rawJSON returns a value as it can stand in JSON: itself, or a string.
+// rawJSON returns v in canonical form if it is valid JSON, and otherwise as a JSON string.
 func rawJSON(v []byte) json.RawMessage {
 	if n := parse(v); n != nil {
 		return n.append(nil)
@@ -274,7 +276,7 @@ func rawJSON(v []byte) json.RawMessage {
 	return appendString(nil, string(v))
 }
 
-// pathString writes a place as .spec.containers[name="web"].image.
+// pathString formats a path like .spec.containers[name="web"].image.
 func pathString(at []step) string {
 	var b strings.Builder
 	for _, s := range at {

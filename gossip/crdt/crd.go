@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// customType is a schema in a CustomResourceDefinition, as far as merging goes.
+// customType is the part of a CustomResourceDefinition's schema that affects merging.
 type customType struct {
 	Properties map[string]customType `json:"properties"`
 	Items      json.RawMessage       `json:"items"`
@@ -19,8 +19,7 @@ type customType struct {
 	MapType    string                `json:"x-kubernetes-map-type"`
 }
 
-// ReadCRD returns the schema that a stored CustomResourceDefinition object in
-// JSON declares, of all its versions.
+// ReadCRD returns the schema of all versions of a CustomResourceDefinition, given as stored JSON.
 func ReadCRD(crd []byte) (Schema, error) {
 	var object struct {
 		Spec struct {
@@ -67,11 +66,11 @@ func (c *customType) read(depth int) (*Type, error) {
 		return nil, fmt.Errorf("%w: nested too deep", ErrMalformed)
 	}
 	t := &Type{
-		// Alternatives are for one write to choose between; those of all the
-		// spec are too much to tie together.
+		// A oneOf merges as one value, so that one write chooses the alternative. The exception is
+		// a oneOf on a top-level field such as spec, which would tie too many fields together.
 		atomic:   c.MapType == "atomic" || len(c.OneOf) > 0 && depth > 1,
 		required: len(c.Required) > 0,
-		least:    c.MinItems > 0,
+		nonEmpty: c.MinItems > 0,
 	}
 	if len(c.Properties) > 0 {
 		t.fields = make(map[string]*Type, len(c.Properties))

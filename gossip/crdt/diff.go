@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// diff returns what changed from old to now, nil when nothing did. Either may
-// be absent.
+// diff returns the fields that differ between old and now, or nil if none do. Either value may be
+// nil.
 func diff(old, now *node, t *Type) *paths {
 	switch {
 	case old == nil && now == nil:
@@ -53,7 +53,7 @@ func diffObjects(old, now *node, t *Type) *paths {
 		}
 		if at := diff(o, n, t.field(name)); at != nil {
 			p.form = formFields
-			p.kids = append(p.kids, kid[*paths]{name, at})
+			p.children = append(p.children, child[*paths]{name, at})
 		}
 	}
 	if p.empty() {
@@ -85,13 +85,13 @@ func diffLists(old, now *node, t *Type, form string) *paths {
 	if old.empty() != now.empty() {
 		p.mark(form, now.empty())
 	}
-	atOld, atNow := places(oldNames), places(nowNames)
+	atOld, atNow := indexByName(oldNames), indexByName(nowNames)
 	for i, name := range oldNames {
 		var n *node
 		if j, ok := atNow[name]; ok {
 			n = now.items[j]
-		} else if t.least {
-			return &paths{whole: true} // the other side may take the last one
+		} else if t.nonEmpty {
+			return &paths{whole: true} // the other side may remove the last item
 		}
 		p.item(form, name, old.items[i], n, t.item())
 	}
@@ -108,7 +108,7 @@ func diffLists(old, now *node, t *Type, form string) *paths {
 	return p
 }
 
-func places(names []string) map[string]int {
+func indexByName(names []string) map[string]int {
 	at := make(map[string]int, len(names))
 	for i, name := range names {
 		at[name] = i
@@ -116,8 +116,8 @@ func places(names []string) map[string]int {
 	return at
 }
 
-// item adds what changed in one item of a list. An item comes and goes whole,
-// but for the entries of an unordered list: they are what is in them.
+// item adds the changes of one list item to p. Items are added and removed as a whole, except in an
+// unordered list, whose entries are compared field by field.
 func (p *paths) item(form, name string, old, now *node, t *Type) {
 	var at *paths
 	switch {
@@ -129,12 +129,11 @@ func (p *paths) item(form, name string, old, now *node, t *Type) {
 		at = diff(old, now, t)
 	}
 	if at != nil {
-		p.kids = append(p.kids, kid[*paths]{name, at})
+		p.children = append(p.children, child[*paths]{name, at})
 	}
 }
 
-// diffMembers is diff for an entry of an unordered list, without what its name
-// says.
+// diffMembers is diff for an entry of an unordered list. It ignores the entry's key fields.
 func diffMembers(old, now *node, keys []string) *paths {
 	without := func(n *node) *node {
 		out := &node{kind: object}
@@ -153,18 +152,18 @@ func diffMembers(old, now *node, keys []string) *paths {
 		return nil
 	}
 	p.marked = false
-	if len(p.kids) == 0 {
+	if len(p.children) == 0 {
 		return nil
 	}
 	return p
 }
 
 func (p *paths) sort() {
-	slices.SortFunc(p.kids, func(a, b kid[*paths]) int { return strings.Compare(a.name, b.name) })
+	slices.SortFunc(p.children, func(a, b child[*paths]) int { return strings.Compare(a.name, b.name) })
 }
 
-// added returns what a value brings that was absent before. An object comes as
-// its members: both sides may have begun one.
+// added returns the paths of a value that was absent before. An object is added member by member,
+// because both sides may have created it.
 func added(n *node, t *Type) *paths {
 	form := t.formOf(n)
 	switch {
@@ -175,7 +174,7 @@ func added(n *node, t *Type) *paths {
 	case form == formFields:
 		p := &paths{form: form}
 		for _, m := range n.members {
-			p.kids = append(p.kids, kid[*paths]{m.name, added(m.node, t.field(m.name))})
+			p.children = append(p.children, child[*paths]{m.name, added(m.node, t.field(m.name))})
 		}
 		return p
 	}
@@ -186,7 +185,7 @@ func added(n *node, t *Type) *paths {
 	return p
 }
 
-// removed returns what a value takes with it that is absent now.
+// removed returns the paths that change when the value o is removed.
 func removed(o *node, t *Type) *paths {
 	form := t.formOf(o)
 	switch {
@@ -195,7 +194,7 @@ func removed(o *node, t *Type) *paths {
 	case form == formFields:
 		p := &paths{form: form, marked: true}
 		for _, m := range o.members {
-			p.kids = append(p.kids, kid[*paths]{m.name, removed(m.node, t.field(m.name))})
+			p.children = append(p.children, child[*paths]{m.name, removed(m.node, t.field(m.name))})
 		}
 		return p
 	case o.empty():

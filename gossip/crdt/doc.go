@@ -1,60 +1,54 @@
-// Package crdt is the pure core of the replicated store: what a change is, and
-// what becomes of changes that know nothing of each other.
+// Package crdt defines the records of the replicated store and merges concurrent changes to them.
+// README.md lists the files and explains how to add a merge rule.
 //
 // # Changes
 //
-// A [Dot] names a change: an [Origin], one incarnation of one node's data, and
-// which of its changes it is. A [Stamp], read from a hybrid logical [Clock],
-// orders changes of different origins. A [Revision] is a position in the
-// history of the node that holds the change.
+// A [Dot] identifies a change by its [Origin] (one incarnation of one node's data directory) and a
+// sequence number. A [Stamp] is a timestamp from a hybrid logical [Clock]; it orders changes from
+// different origins. A [Revision] is a position in the history of the node that stores the change.
 //
-// A [Record] is a key after a change, with all that is known of it: stored,
-// replicated and merged as one. [Put] and [Delete] make the record of a local
-// write from the one that is held; [DescribeChange] says beforehand, where
-// there is time for it, which places of the object the write changes. [Merge]
-// joins a record from elsewhere into the one held.
+// A [Record] is the complete state of a key after a change. It is the unit of storage, replication
+// and merging. [Put] and [Delete] build the record of a local write from the current record.
+// [DescribeChange] runs before them, outside the commit path, and finds the fields that the write
+// changes. [Merge] joins a record from another replica into the current one.
 //
 // # The state of a key
 //
-// A state is an element of a join-semilattice and a function of the changes it
-// includes, whatever way they came (Shapiro et al., "Conflict-free Replicated
-// Data Types", 2011). It has:
+// A state is an element of a join-semilattice. It depends only on the set of changes that it
+// includes, not on how they arrived (Shapiro et al., "Conflict-free Replicated Data Types", 2011).
+// It consists of:
 //
-//   - the version vector of the key's changes;
-//   - lives: from a create to the delete. A life that one side lacks although
-//     it has seen the create is over, also when the other side has changed it
-//     since: a delete is final. The oldest life is visible; younger ones are
-//     hidden, kept until the next local write, and listed as conflicts. Creates
-//     that share a UID begin one life;
-//   - claims, in each life: which write holds which place of the object. At
-//     each place the newer of two writes of all that is there stays; where
-//     both sides have the same, what is below is joined. So a change inside
-//     what the other side removed or replaced goes with it, and an object is
-//     never half of one thing and half of another.
+//   - The version vector of the key's changes.
+//   - Incarnations. An incarnation is one object, from its create to its delete. If one side has
+//     seen the create but no longer has the incarnation, it is deleted, even if the other side has
+//     changed it since. The oldest incarnation is visible. Younger ones are hidden, reported as
+//     conflicts and kept until the next local write. Creates with the same shared UID start the
+//     same incarnation.
+//   - The last writer of each field, per incarnation. If both sides replaced a field, the newer
+//     write wins. If both sides have the field from the same write, its children are joined. So a
+//     change is lost if the other side removed or replaced a parent field, and a field never mixes
+//     two unrelated values.
 //
-// When one side includes the other, which the version vectors tell, its record
-// is taken as it is and no value is decoded. The same goes for each life, which
-// has a vector of its own: what a key went through before a life began leaves
-// no trace in its value, for one replica may have forgotten that and another
-// not. Only truly concurrent changes are joined place by place. What a join does
-// not keep is a [Conflict].
+// If the version vectors show that one side includes the other, Merge takes that side's record
+// unchanged and decodes no value. The same applies to each incarnation, which has a separate
+// version vector. Changes from before an incarnation must not affect its value, because one replica
+// may have forgotten them while another has not. Only concurrent changes are joined field by field.
+// Each value that a join discards is reported as a [Conflict].
 //
-// # Objects stay legal
+// # Objects stay valid
 //
-// What the lists of an object are told apart by, which maps and lists are one
-// value, and which fields go together, the writer looks up in its [Schema] and
-// in the groups of the kind. It travels with the change: a merge asks no
-// schema, so replicas of different versions come to the same bytes. Besides,
+// The node that writes a change looks up the keys of lists, the atomic maps and lists, and the
+// groups of fields that must change together. It finds them in its [Schema] and in merge_rules.go.
+// The result is replicated with the change. A merge never consults a schema, so replicas of
+// different versions produce the same bytes. In addition:
 //
-//   - generation is the sum of what each origin raised it by, so that a join of
-//     two specs has one that no controller has observed;
-//   - an object at the end of its deletion is gone in the join;
-//   - entries of managedFields merge per manager, and who owns a field goes
-//     with the field's value;
-//   - values in different stored versions, and values that are no objects, are
-//     not mixed: one stays whole.
+//   - metadata.generation is the sum of the increments of all origins. A join of two changed specs
+//     therefore has a generation that no controller has observed yet.
+//   - If a join leaves nothing that delays an object's deletion, the object is deleted.
+//   - managedFields entries merge per manager. The ownership of a field follows its value.
+//   - Values stored in different API versions, and values that are not JSON objects, are never
+//     mixed. One of them wins completely.
 //
-// Everything here is a value or a function of its arguments: time is passed in,
-// results are returned. The package does no I/O, reads no clock, starts no
-// goroutine and does not import Kubernetes.
+// The package is pure: time is an argument. It does no I/O, reads no clock, starts no goroutine and
+// does not import Kubernetes.
 package crdt

@@ -62,8 +62,8 @@ func FuzzDecodePaths(f *testing.F) {
 	})
 }
 
-// FuzzMeta decodes any bytes as the state of a record, and uses what comes of
-// it as a replica would.
+// FuzzMeta decodes arbitrary bytes as the state of a record, and uses the result as a replica
+// would.
 func FuzzMeta(f *testing.F) {
 	samples := sampleStates(f)
 	for _, r := range samples {
@@ -108,7 +108,7 @@ func FuzzMeta(f *testing.F) {
 	})
 }
 
-// FuzzParse holds the reader of JSON against encoding/json.
+// FuzzParse compares the JSON parser with encoding/json.
 func FuzzParse(f *testing.F) {
 	for _, s := range []string{`{"a":[1,-2.50e+10,true,null,"x\u00e9\ud83d\ude00\n"],"b":{}}`, `"\ud800"`, "\"\xff\"", `{"a":1,"a":2}`, ` [ ] `, `01`, `1.`, `-`, `{"\u0061":1}`, "{\"\\u00d1\x9f\xe6\":6}"} {
 		f.Add([]byte(s))

@@ -7,46 +7,46 @@ import (
 	"strconv"
 )
 
-// steps says by how much each origin has raised metadata.generation in one
-// life; the generation is their sum. Nil stands for all of it by the origin
-// that began the life.
+// steps records how much each origin has increased metadata.generation in one incarnation. The
+// generation is the sum. Nil means that all increments came from the origin that created the
+// object.
 //
-// So a join of two changed specs has a generation above that of either, which
-// no controller has observed, whatever way the replicas came to it.
+// A join of two changed specs therefore has a higher generation than either side, in any merge
+// order. No controller has observed that generation yet.
 type steps map[Origin]int64
 
-// raise returns the steps after a write of origin that raised the generation
-// by step to now, in a life that born began.
-func (s steps) raise(born, origin Origin, step, now int64) steps {
-	if step == 0 || s == nil && origin == born {
+// raise returns the steps after origin has increased the generation by step, to now. creator is the
+// origin that created the object.
+func (s steps) raise(creator, origin Origin, step, now int64) steps {
+	if step == 0 || s == nil && origin == creator {
 		return s
 	}
-	out := steps{born: now - step}
+	out := steps{creator: now - step}
 	if s != nil {
 		out = maps.Clone(s)
 	}
 	out[origin] += step
-	return out.normal(born)
+	return out.normal(creator)
 }
 
-// normal returns s without what goes without saying.
-func (s steps) normal(born Origin) steps {
+// normal drops zero entries from s. It returns nil if only the creator's entry is left.
+func (s steps) normal(creator Origin) steps {
 	maps.DeleteFunc(s, func(_ Origin, step int64) bool { return step == 0 })
-	if _, own := s[born]; len(s) == 0 || len(s) == 1 && own {
+	if _, own := s[creator]; len(s) == 0 || len(s) == 1 && own {
 		return nil
 	}
 	return s
 }
 
-// of returns the steps with what nil stands for, n being the value.
-func (s steps) of(born Origin, n *node) steps {
+// of returns s with the nil shorthand expanded. n is the object's value.
+func (s steps) of(creator Origin, n *node) steps {
 	if s != nil {
 		return s
 	}
-	return steps{born: n.at("metadata", "generation").integer()}
+	return steps{creator: n.at("metadata", "generation").integer()}
 }
 
-// joinSteps takes each origin's from the side that has seen more of it.
+// joinSteps takes each origin's total from the side that has seen more changes of that origin.
 func joinSteps(a, b steps, seenA, seenB Vector) steps {
 	out := steps{}
 	for _, side := range []steps{a, b} {
@@ -63,9 +63,8 @@ func joinSteps(a, b steps, seenA, seenB Vector) steps {
 	return out
 }
 
-// set puts the generation into the value and returns the steps as a life born
-// of that origin holds them.
-func (s steps) set(born Origin, n *node) steps {
+// set writes the sum into metadata.generation of n and returns the normalized steps.
+func (s steps) set(creator Origin, n *node) steps {
 	var sum int64
 	for _, step := range s {
 		sum += step
@@ -78,7 +77,7 @@ func (s steps) set(born Origin, n *node) steps {
 			meta.set("generation", nil)
 		}
 	}
-	return s.normal(born)
+	return s.normal(creator)
 }
 
 func (s steps) append(b []byte) []byte {
@@ -98,7 +97,7 @@ func (r *reader) steps() steps {
 		o := Origin(r.uint64())
 		step, size := binary.Varint(r.b)
 		if r.err != nil || size <= 0 || o <= last {
-			r.fail("bad steps of a generation")
+			r.fail("invalid generation steps")
 			return nil
 		}
 		r.b = r.b[size:]

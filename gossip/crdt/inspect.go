@@ -2,8 +2,8 @@ package crdt
 
 import "bytes"
 
-// Born returns the stamp of the create with which the visible life of the key
-// began. For a delete it is the stamp of the delete.
+// Born returns the timestamp at which the visible incarnation was created. For a deleted key it
+// returns the timestamp of the delete.
 func (r *Record) Born() Stamp {
 	if len(r.Meta) == 0 || r.Deleted {
 		return r.Stamp
@@ -12,10 +12,10 @@ func (r *Record) Born() Stamp {
 	if err != nil || s.visible < 0 {
 		return r.Stamp
 	}
-	return s.lives[s.visible].birth.stamp
+	return s.incarnations[s.visible].created.stamp
 }
 
-// Seen returns the changes of the key that its state includes.
+// Seen returns the version vector of the key.
 func (r *Record) Seen() Vector {
 	in := reader{b: r.Meta}
 	if len(r.Meta) > 0 && in.header()&metaSeen != 0 {
@@ -26,19 +26,19 @@ func (r *Record) Seen() Vector {
 	return Vector{r.Dot.Origin: r.Dot.Seq}
 }
 
-// SameContent reports whether two records of a key hold the same object, whatever the order
-// of its fields, and however many changes its generation counts.
+// SameContent reports whether two records of a key contain the same object. It ignores the order of
+// fields and metadata.generation.
 func SameContent(a, b *Record) bool {
 	return a.Deleted == b.Deleted && a.UID == b.UID && (bytes.Equal(a.Value, b.Value) || bytes.Equal(a.content(), b.content()))
 }
 
-// content returns the value in the form that a join gives it, without its generation.
+// content returns the value in canonical form, without its generation.
 func (r *Record) content() []byte {
 	s, err := decodeState(r)
 	if err != nil || s.visible < 0 {
 		return r.Value
 	}
-	n := parseObject(s.lives[s.visible].canonical().value)
+	n := parseObject(s.incarnations[s.visible].canonical().value)
 	if n == nil {
 		return r.Value
 	}
@@ -48,7 +48,7 @@ func (r *Record) content() []byte {
 	return n.append(nil)
 }
 
-// Latest returns the highest stamp that the state holds.
+// Latest returns the highest timestamp in the state.
 func (r *Record) Latest() Stamp {
 	if len(r.Meta) == 0 {
 		return r.Stamp
@@ -57,60 +57,59 @@ func (r *Record) Latest() Stamp {
 	if err != nil {
 		return r.Stamp
 	}
-	return max(r.Stamp, s.high())
+	return max(r.Stamp, s.maxStamp())
 }
 
-// forgottenDelete stands in the vector of a forgotten tombstone for the delete that
-// nobody knows any more: no record includes it, so none takes the place of the
-// tombstone unmerged.
+// forgottenDelete is a placeholder origin for the unknown delete of a tombstone that was already
+// collected. No real record includes it, so no record can replace the rebuilt tombstone without a
+// merge.
 const forgottenDelete Origin = 1<<64 - 1
 
-// Recall returns held, nil for nothing, with what its replica has forgotten of
-// the key's past as far as came can tell: the changes in seen, all of which the
-// replica includes. A life in came that was among them, and that held lacks, was
-// deleted. The outcome is to be merged with came, not to be kept: what came
-// includes beyond seen does not bring back what was deleted. For nothing held,
-// seen must cover some change.
-func Recall(held, came *Record, seen Vector) *Record {
+// Recall rebuilds the deletes that this replica has forgotten, so that a merge with incoming does
+// not bring a deleted object back. current is the local record, or nil. seen is a set of changes
+// that the replica includes. An incarnation in incoming counts as deleted if seen covers one of its
+// writes and current lacks it, even if incoming has later changes to it.
+//
+// Merge the result with incoming; do not store it. If current is nil, seen must not be empty.
+func Recall(current, incoming *Record, seen Vector) *Record {
 	s := &state{visible: -1}
-	out := Record{Key: came.Key, Stamp: 1}
-	if held != nil {
-		out = *held
-		if d, err := decodeState(held); err == nil {
+	out := Record{Key: incoming.Key, Stamp: 1}
+	if current != nil {
+		out = *current
+		if d, err := decodeState(current); err == nil {
 			s = d
 		}
 	}
 	s.seen, s.joined = s.seen.Clone(), true
 	s.seen.Join(seen)
 	for o, seq := range s.seen {
-		if held == nil && (out.Dot.IsZero() || o < out.Dot.Origin) {
+		if current == nil && (out.Dot.IsZero() || o < out.Dot.Origin) {
 			out.Dot = Dot{o, seq}
 		}
 	}
 	s.seen.Note(Dot{forgottenDelete, 1})
-	if c, err := decodeState(came); err == nil {
-		for _, l := range c.lives {
-			known := s.seen.Covers(l.birth.dot)
-			l.claims.each(func(t *tag) { known = known || !t.constant() && s.seen.Covers(t.dot) })
+	if c, err := decodeState(incoming); err == nil {
+		for _, l := range c.incarnations {
+			known := s.seen.Covers(l.created.dot)
+			l.writers.each(func(t *tag) { known = known || !t.constant() && s.seen.Covers(t.dot) })
 			if known && s.find(l) == nil {
-				s.end([]*life{l}, nil)
+				s.markDeleted([]*incarnation{l}, nil)
 			}
 		}
 	}
-	s.show(&out)
+	s.fillRecord(&out)
 	return &out
 }
 
-// Births returns the creates of the lives that the state holds, the hidden ones
-// too.
+// Births returns the dot of the create of each incarnation, including hidden ones.
 func (r *Record) Births() []Dot {
 	s, err := decodeState(r)
 	if err != nil {
 		return nil
 	}
-	births := make([]Dot, len(s.lives))
-	for i, l := range s.lives {
-		births[i] = l.birth.dot
+	births := make([]Dot, len(s.incarnations))
+	for i, l := range s.incarnations {
+		births[i] = l.created.dot
 	}
 	return births
 }

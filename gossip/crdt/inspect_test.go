@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestRecall has an old record come back to a replica that has forgotten the
-// delete of the key, and holds nothing, another object, or the delete of that.
+// TestRecall sends an old record to a replica that has forgotten the key's delete. The replica has
+// nothing under the key, a newer object, or the tombstone of a newer object.
 func TestRecall(t *testing.T) {
 	for _, uid := range []string{"u", "00000000-0000-8000-8000-000000000001"} {
 		value := []byte(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"x","uid":"` + uid + `"}}`)
@@ -31,7 +31,7 @@ func TestRecall(t *testing.T) {
 			if len(conflicts) != 1 || conflicts[0].Rule != RuleDeleted {
 				t.Errorf("%s held: the change is not listed: %v", name, conflicts)
 			}
-			// Where the object is still there, it goes.
+			// A replica that still has the object deletes it.
 			if back, _, _, err := Merge(changed, r); err != nil || !bytes.Equal(back.Value, r.Value) {
 				t.Errorf("%s held: elsewhere it is %s, %v", name, back.Value, err)
 			}

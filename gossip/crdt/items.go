@@ -2,8 +2,8 @@ package crdt
 
 import "slices"
 
-// itemNames returns the names of the items of a list by a form. It fails when
-// the list is not of the form or two items share a name.
+// itemNames returns the name of each item of a list with the given form. It returns false if the
+// list does not fit the form or if two items have the same name.
 func itemNames(n *node, form string) ([]string, bool) {
 	if n == nil {
 		return nil, true

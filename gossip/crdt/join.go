@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-// joiner joins the claims and values of one life, and notes what loses.
+// joiner joins the writers and values of one incarnation and collects the conflicts.
 type joiner struct {
 	key, uid  string
 	a, b      side
-	at        []step // from the root to the place looked at
+	at        []step // path from the root to the current field
 	conflicts []Conflict
 }
 
@@ -22,30 +22,30 @@ type side struct {
 
 type step struct{ form, name string }
 
-// places joins what the two sides have at one place. Its order is that of
-// [claims]: the newer write of all that is here wins with all that is below;
-// where both have the same, what is below joins.
-func (j *joiner) places(ac *claims, av *node, bc *claims, bv *node) (*claims, *node) {
-	switch c := ac.wrote().compare(bc.wrote()); {
+// joinField joins one field of both sides, in the order described at [writers]. The newer write of
+// the whole field wins, including all children. If both sides have the same write, the children are
+// joined.
+func (j *joiner) joinField(ac *writers, av *node, bc *writers, bv *node) (*writers, *node) {
+	switch c := ac.lastWrite().compare(bc.lastWrite()); {
 	case c > 0:
-		j.lost(bc, bv, j.a.seen, ac, av)
+		j.noteLost(bc, bv, j.a.seen, ac, av)
 		return ac, av
 	case c < 0:
-		j.lost(ac, av, j.b.seen, bc, bv)
+		j.noteLost(ac, av, j.b.seen, bc, bv)
 		return bc, bv
 	}
 	switch {
-	case ac.bare() && bc.bare():
+	case ac.unchangedBelow() && bc.unchangedBelow():
 		return cmp.Or(ac, bc), pick(av, bv)
-	case ac.bare():
+	case ac.unchangedBelow():
 		return bc, bv
-	case bc.bare():
+	case bc.unchangedBelow():
 		return ac, av
 	case ac.form > bc.form:
-		j.lost(bc, bv, j.a.seen, ac, av)
+		j.noteLost(bc, bv, j.a.seen, ac, av)
 		return ac, av
 	case ac.form < bc.form:
-		j.lost(ac, av, j.b.seen, bc, bv)
+		j.noteLost(ac, av, j.b.seen, bc, bv)
 		return bc, bv
 	case ac.form == formFields:
 		return j.objects(ac, av, bc, bv)
@@ -53,19 +53,19 @@ func (j *joiner) places(ac *claims, av *node, bc *claims, bv *node) (*claims, *n
 	return j.lists(ac, av, bc, bv)
 }
 
-// wrote returns who put there all that is there, zero for whoever did so above.
-func (c *claims) wrote() tag {
+// lastWrite returns the write that last replaced the whole field, or zero if it is the parent's.
+func (c *writers) lastWrite() tag {
 	if c == nil {
 		return tag{}
 	}
 	return c.whole
 }
 
-// bare reports whether nothing changed below since.
-func (c *claims) bare() bool { return c == nil || c.form == "" }
+// unchangedBelow reports whether no child has changed since the field was last replaced.
+func (c *writers) unchangedBelow() bool { return c == nil || c.form == "" }
 
-// pick returns what both sides have from the same write. Were they to differ,
-// which they do not, the same one would be taken everywhere.
+// pick chooses between two values that come from the same write. They should be equal. If they are
+// not, every replica picks the same one.
 func pick(av, bv *node) *node {
 	switch {
 	case av == nil || bv == nil:
@@ -76,10 +76,10 @@ func pick(av, bv *node) *node {
 	return bv
 }
 
-// begin returns the joined claims of a place but for its children, and whether
-// the container stays when there are none.
-func begin(ac *claims, av *node, bc *claims, bv *node) (out *claims, stays bool) {
-	out = &claims{whole: ac.whole, form: ac.form}
+// joinContainer returns the joined writers of an object or list, without its children. It also
+// reports whether the container remains if it ends up empty.
+func joinContainer(ac *writers, av *node, bc *writers, bv *node) (out *writers, stays bool) {
+	out = &writers{whole: ac.whole, form: ac.form}
 	switch win := ac; {
 	case ac.marker.isZero() && bc.marker.isZero():
 		return out, av.empty() || bv.empty()
@@ -92,9 +92,9 @@ func begin(ac *claims, av *node, bc *claims, bv *node) (out *claims, stays bool)
 	}
 }
 
-// union calls f for each child that either side claims, by name.
-func union(ac, bc *claims, f func(name string, a, b *claims)) {
-	a, b := ac.kids, bc.kids
+// union calls f, in name order, for each child that has a writer on either side.
+func union(ac, bc *writers, f func(name string, a, b *writers)) {
+	a, b := ac.children, bc.children
 	for len(a) > 0 || len(b) > 0 {
 		switch {
 		case len(b) == 0 || len(a) > 0 && a[0].name < b[0].name:
@@ -110,8 +110,8 @@ func union(ac, bc *claims, f func(name string, a, b *claims)) {
 	}
 }
 
-// kid joins one child. A side that does not claim it has it as it was.
-func (j *joiner) kid(out *claims, name string, ac *claims, av *node, bc *claims, bv *node) *node {
+// joinChild joins one child. A side that has no writer for the child has not changed it.
+func (j *joiner) joinChild(out *writers, name string, ac *writers, av *node, bc *writers, bv *node) *node {
 	j.at = append(j.at, step{out.form, name})
 	defer func() { j.at = j.at[:len(j.at)-1] }()
 	c, v := bc, bv
@@ -119,17 +119,17 @@ func (j *joiner) kid(out *claims, name string, ac *claims, av *node, bc *claims,
 	case bc == nil:
 		c, v = ac, av
 	case ac != nil:
-		c, v = j.places(ac, av, bc, bv)
+		c, v = j.joinField(ac, av, bc, bv)
 	}
-	out.kids = append(out.kids, kid[*claims]{name, c})
+	out.children = append(out.children, child[*writers]{name, c})
 	return v
 }
 
-func (j *joiner) objects(ac *claims, av *node, bc *claims, bv *node) (*claims, *node) {
-	out, stays := begin(ac, av, bc, bv)
+func (j *joiner) objects(ac *writers, av *node, bc *writers, bv *node) (*writers, *node) {
+	out, stays := joinContainer(ac, av, bc, bv)
 	v := &node{kind: object}
-	union(ac, bc, func(name string, a, b *claims) {
-		if n := j.kid(out, name, a, av.get(name), b, bv.get(name)); n != nil {
+	union(ac, bc, func(name string, a, b *writers) {
+		if n := j.joinChild(out, name, a, av.get(name), b, bv.get(name)); n != nil {
 			v.members = append(v.members, member{name, n})
 		}
 	})
@@ -138,7 +138,7 @@ func (j *joiner) objects(ac *claims, av *node, bc *claims, bv *node) (*claims, *
 			continue
 		}
 		for _, m := range n.members {
-			if out.kid(m.name) == nil {
+			if out.child(m.name) == nil {
 				v.members = append(v.members, member{m.name, pick(av.get(m.name), bv.get(m.name))})
 			}
 		}
@@ -151,7 +151,7 @@ func (j *joiner) objects(ac *claims, av *node, bc *claims, bv *node) (*claims, *
 	return out, v
 }
 
-// items is a list by the names of its items.
+// items is a list indexed by item name.
 type items struct {
 	names  []string
 	byName map[string]*node
@@ -174,7 +174,7 @@ func itemsOf(n *node, form string) (items, bool) {
 	return all, true
 }
 
-func (j *joiner) lists(ac *claims, av *node, bc *claims, bv *node) (*claims, *node) {
+func (j *joiner) lists(ac *writers, av *node, bc *writers, bv *node) (*writers, *node) {
 	form := ac.form
 	ai, aok := itemsOf(av, form)
 	bi, bok := itemsOf(bv, form)
@@ -189,12 +189,12 @@ func (j *joiner) lists(ac *claims, av *node, bc *claims, bv *node) (*claims, *no
 		}
 		return bc, bv
 	}
-	out, stays := begin(ac, av, bc, bv)
+	out, stays := joinContainer(ac, av, bc, bv)
 	alive := map[string]*node{}
-	union(ac, bc, func(name string, a, b *claims) {
-		n := j.kid(out, name, a, ai.byName[name], b, bi.byName[name])
+	union(ac, bc, func(name string, a, b *writers) {
+		n := j.joinChild(out, name, a, ai.byName[name], b, bi.byName[name])
 		if strings.HasPrefix(form, formUnordered) {
-			if n = named(form, name, n); n != nil && n.kind == object && n.get("apiVersion") == nil {
+			if n = withKeyFields(form, name, n); n != nil && n.kind == object && n.get("apiVersion") == nil {
 				n.set("apiVersion", appliedIn(a, ai.byName[name], b, bi.byName[name]))
 			}
 		}
@@ -204,12 +204,12 @@ func (j *joiner) lists(ac *claims, av *node, bc *claims, bv *node) (*claims, *no
 	})
 	for _, side := range []items{ai, bi} {
 		for _, name := range side.names {
-			if out.kid(name) == nil {
+			if out.child(name) == nil {
 				alive[name] = pick(ai.byName[name], bi.byName[name])
 			}
 		}
 	}
-	names := arrange(out, ac, ai.names, bc, bi.names, alive)
+	names := orderItems(out, ac, ai.names, bc, bi.names, alive)
 	if len(names) == 0 && !stays {
 		return out, nil
 	}
@@ -220,10 +220,9 @@ func (j *joiner) lists(ac *claims, av *node, bc *claims, bv *node) (*claims, *no
 	return out, v
 }
 
-// arrange orders the items that are alive: first those that the newest order
-// names, as it has them; then those it did not know, by age. It notes the order
-// in out.
-func arrange(out, ac *claims, an []string, bc *claims, bn []string, alive map[string]*node) []string {
+// orderItems sorts the remaining items. Items named by the newest ordering write come first, in
+// that order. The others follow, oldest first. It records the order in out.
+func orderItems(out, ac *writers, an []string, bc *writers, bn []string, alive map[string]*node) []string {
 	rest := make([]string, 0, len(alive))
 	for name := range alive {
 		rest = append(rest, name)
@@ -232,7 +231,7 @@ func arrange(out, ac *claims, an []string, bc *claims, bn []string, alive map[st
 		slices.Sort(rest)
 		return rest
 	}
-	seq := func(c *claims, names []string) []string {
+	seq := func(c *writers, names []string) []string {
 		if c.seq != nil {
 			return c.seq
 		}
@@ -253,7 +252,7 @@ func arrange(out, ac *claims, an []string, bc *claims, bn []string, alive map[st
 	last := len(order) + 1
 	slices.SortFunc(rest, func(x, y string) int {
 		px, py := cmp.Or(place[x], last), cmp.Or(place[y], last)
-		return cmp.Or(cmp.Compare(px, py), out.kid(x).wrote().compare(out.kid(y).wrote()), cmp.Compare(x, y))
+		return cmp.Or(cmp.Compare(px, py), out.child(x).lastWrite().compare(out.child(y).lastWrite()), cmp.Compare(x, y))
 	})
 	if !out.order.isZero() && !slices.Equal(order, rest) {
 		out.seq = order

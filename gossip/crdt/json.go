@@ -8,8 +8,8 @@ import (
 	"unsafe"
 )
 
-// maxDepth bounds the nesting of a value that is merged by field. A deeper one
-// merges whole.
+// maxDepth limits the nesting of values that are merged field by field. A deeper value is merged as
+// a whole.
 const maxDepth = 500
 
 type kind uint8
@@ -20,12 +20,12 @@ const (
 	object
 )
 
-// node is a JSON value. A nil node is one that is absent.
+// node is a JSON value. A nil node is an absent value.
 type node struct {
 	kind    kind
-	raw     []byte // of a scalar, as it stands in canonical JSON
+	raw     []byte // canonical JSON of a scalar
 	items   []*node
-	members []member // by name
+	members []member // sorted by name
 }
 
 type member struct {
@@ -33,7 +33,7 @@ type member struct {
 	node *node
 }
 
-// get returns the member name of an object, nil when n has none.
+// get returns the named member of an object, or nil.
 func (n *node) get(name string) *node {
 	if n == nil || n.kind != object {
 		return nil
@@ -45,7 +45,7 @@ func (n *node) get(name string) *node {
 	return n.members[i].node
 }
 
-// set puts a member into an object, or takes it out when v is nil.
+// set adds or replaces a member of an object. A nil v removes it.
 func (n *node) set(name string, v *node) {
 	i, ok := slices.BinarySearchFunc(n.members, name, func(m member, name string) int { return cmp.Compare(m.name, name) })
 	switch {
@@ -58,7 +58,7 @@ func (n *node) set(name string, v *node) {
 	}
 }
 
-// at follows members, nil when one is missing.
+// at follows a path of member names. It returns nil if one is missing.
 func (n *node) at(names ...string) *node {
 	for _, name := range names {
 		n = n.get(name)
@@ -66,7 +66,7 @@ func (n *node) at(names ...string) *node {
 	return n
 }
 
-// text returns the string that a scalar holds, empty for anything else.
+// text returns the value of a JSON string, or "" for any other value.
 func (n *node) text() string {
 	if n == nil || n.kind != scalar || n.raw[0] != '"' {
 		return ""
@@ -75,7 +75,7 @@ func (n *node) text() string {
 	return string(s)
 }
 
-// integer returns the whole number that a scalar holds, 0 for anything else.
+// integer returns the value of a JSON integer, or 0 for any other value.
 func (n *node) integer() int64 {
 	if n == nil || n.kind != scalar {
 		return 0
@@ -115,8 +115,8 @@ func (n *node) equal(m *node) bool {
 	return true
 }
 
-// append appends n in canonical JSON: no space, members by name, strings with
-// as few escapes as there must be, numbers as they were written.
+// append appends n as canonical JSON: no white space, members sorted by name, minimal escapes in
+// strings, and numbers as they were written.
 func (n *node) append(b []byte) []byte {
 	switch n.kind {
 	case list:
@@ -143,9 +143,8 @@ func (n *node) append(b []byte) []byte {
 	return append(b, n.raw...)
 }
 
-// parse returns the JSON value of b, nil when b is not exactly one, when an
-// object names a member twice or when it nests too deep. What it returns refers
-// to b, which must not change any more.
+// parse parses b. It returns nil if b is not exactly one JSON value, has a duplicate member name or
+// is nested too deeply. The result refers to b, so b must not change afterwards.
 func parse(b []byte) *node {
 	p := parser{b: b, s: unsafe.String(unsafe.SliceData(b), len(b))} // values are large and never change
 	p.space()
@@ -165,11 +164,11 @@ func parseObject(b []byte) *node {
 	return nil
 }
 
-// parser reads one value. What it makes comes out of slabs, and names are parts
-// of one string: a value has hundreds of them.
+// parser reads one value. A value has hundreds of nodes and names, so nodes are allocated in slabs
+// and names are substrings of s.
 type parser struct {
 	b       []byte
-	s       string // the same
+	s       string // the same bytes as b
 	i       int
 	bad     bool
 	nodes   []node
@@ -177,7 +176,7 @@ type parser struct {
 	items   slab[*node]
 }
 
-// slab hands out slices of what was pushed since a mark.
+// slab collects elements on a stack and returns them as slices of larger allocations.
 type slab[T any] struct{ stack, free []T }
 
 func (s *slab[T]) pop(mark int) []T {

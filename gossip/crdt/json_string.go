@@ -7,7 +7,7 @@ import (
 	"unicode/utf8"
 )
 
-// name returns the string at the front as it is meant.
+// name reads the next string and returns it unescaped.
 func (p *parser) name() (string, bool) {
 	start := p.i
 	if p.next() != '"' {
@@ -17,14 +17,14 @@ func (p *parser) name() (string, bool) {
 	if !ok {
 		return "", false
 	}
-	if &raw[0] == &p.b[start] && bytes.IndexByte(raw, '\\') < 0 { // it is canonical as it stands
+	if &raw[0] == &p.b[start] && bytes.IndexByte(raw, '\\') < 0 { // no unescaping needed
 		return p.s[start+1 : p.i-1], true
 	}
 	plain, ok := unescape(raw[1 : len(raw)-1])
 	return string(plain), ok
 }
 
-// str returns the string at the front, quotes and all, in canonical form.
+// str reads the next string and returns it in canonical form, including the quotes.
 func (p *parser) str() ([]byte, bool) {
 	start := p.i
 	p.i++
@@ -60,8 +60,7 @@ func (p *parser) str() ([]byte, bool) {
 	return nil, false
 }
 
-// unescape returns what stands between the quotes of a JSON string. What is
-// not UTF-8 becomes U+FFFD.
+// unescape decodes the text between the quotes of a JSON string. Invalid UTF-8 becomes U+FFFD.
 func unescape(s []byte) ([]byte, bool) {
 	if bytes.IndexByte(s, '\\') < 0 && utf8.Valid(s) {
 		return s, true

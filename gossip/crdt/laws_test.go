@@ -35,7 +35,7 @@ func sampleObjects(t testing.TB) map[string][]byte {
 	return all
 }
 
-// histories is how many random histories a property is tried on.
+// histories returns the number of random histories to test.
 func histories(t *testing.T, usual int) int {
 	t.Helper()
 	n, err := strconv.Atoi(os.Getenv("MOOT_HISTORIES"))
@@ -59,7 +59,7 @@ func (p *peer) next() Dot {
 	return Dot{Origin: p.origin, Seq: p.seq}
 }
 
-// world is a number of replicas of one key, and all the states they were in.
+// world is a set of replicas of one key, and all the states that they have had.
 type world struct {
 	t      testing.TB
 	rng    *rand.Rand
@@ -75,7 +75,7 @@ func newWorld(t testing.TB, rng *rand.Rand, seed []byte, schemas ...Schema) *wor
 		w.peers = append(w.peers, &peer{origin: Origin(i + 1), skew: Stamp(rng.IntN(3)) * 5, schema: s})
 	}
 	if rng.IntN(3) == 0 {
-		// Every replica makes the object, with one UID.
+		// Every replica creates the object with the same UID.
 		n := parseObject(seed)
 		n.get("metadata").set("uid", quoted("00000000-0000-8000-8000-000000000009"))
 		seed = n.append(nil)
@@ -188,7 +188,7 @@ func (w *world) step() {
 	}
 }
 
-// rename gives an object another UID, of few, so that some are born twice.
+// rename gives an object a new UID from a small set, so that some UIDs are created twice.
 func rename(rng *rand.Rand, value []byte) []byte {
 	n := parseObject(value)
 	if meta := n.get("metadata"); meta != nil {
@@ -207,8 +207,7 @@ func rename(rng *rand.Rand, value []byte) []byte {
 	return n.append(nil)
 }
 
-// token returns a string that others may have come to as well, or one that is
-// nobody else's.
+// token returns either a common string that other replicas may also write, or a unique one.
 func token(rng *rand.Rand) *node {
 	if rng.IntN(2) == 0 {
 		return quoted(fmt.Sprintf("v%d", rng.IntN(4)))
@@ -216,7 +215,7 @@ func token(rng *rand.Rand) *node {
 	return quoted(fmt.Sprintf("only-%x", rng.Uint64()))
 }
 
-// mutate changes an object in one to three places.
+// mutate changes one to three fields of an object.
 func mutate(rng *rand.Rand, value []byte) []byte {
 	n := parseObject(value)
 	for range 1 + rng.IntN(3) {
@@ -243,7 +242,7 @@ func mutate(rng *rand.Rand, value []byte) []byte {
 	return pretty.Bytes()
 }
 
-// mutateManagers lets a manager come, go, or own something else.
+// mutateManagers adds or removes a manager, or changes the fields that it owns.
 func mutateManagers(rng *rand.Rand, n, meta *node) {
 	entries := &node{kind: list}
 	if held := meta.get("managedFields"); held != nil && held.kind == list {
@@ -265,7 +264,7 @@ func mutateManagers(rng *rand.Rand, n, meta *node) {
 		entries.items = append(entries.items, e)
 	}
 	entries.items[i] = parse(entries.items[i].append(nil))
-	if name >= "m2" { // it applies, now in one version and then in another
+	if name >= "m2" { // an applier, with changing API versions
 		entries.items[i].set("operation", quoted("Apply"))
 		if rng.IntN(3) == 0 {
 			entries.items[i].set("apiVersion", quoted([]string{"example.com/v1", "example.com/v2", n.get("apiVersion").text()}[rng.IntN(3)]))
@@ -275,7 +274,7 @@ func mutateManagers(rng *rand.Rand, n, meta *node) {
 		}
 	}
 	fields := entries.items[i].get("fieldsV1")
-	// Own or disown what is on some way into the object.
+	// Add or remove ownership along a random path into the object.
 	for at := n; at != nil && fields != nil; {
 		var step string
 		switch {

@@ -13,12 +13,11 @@ import (
 
 var onlyToken = regexp.MustCompile(`only-[0-9a-f]+`)
 
-// news returns the tokens that are nobody else's in the value of r, but for
-// those in bookkeeping.
-func news(r *Record) map[string]bool {
+// uniqueTokens returns the unique tokens in the value of r, except in bookkeeping fields.
+func uniqueTokens(r *Record) map[string]bool {
 	all := map[string]bool{}
-	if r.Deleted || (&life{value: r.Value}).finished() {
-		return all // its writer left it at the end of its deletion
+	if r.Deleted || (&incarnation{value: r.Value}).finalized() {
+		return all // its writer completed the deletion
 	}
 	n := parseObject(r.Value)
 	goes := append([]string{"metadata.creationTimestamp", "metadata.generation", "spec.nodeName", "spec.volumeName", "spec.claimRef"}, withDeletion...)
@@ -34,8 +33,8 @@ func news(r *Record) map[string]bool {
 	return all
 }
 
-// TestNothingIsLostSilently lets two sides of a cut write what nobody else
-// writes. After they meet, all of it is in the object, or in a conflict.
+// TestNothingIsLostSilently lets two sides of a partition write unique values. After the merge,
+// each value must be in the object or in a conflict.
 func TestNothingIsLostSilently(t *testing.T) {
 	objects := sampleObjects(t)
 	names := slices.Sorted(maps.Keys(objects))
@@ -70,9 +69,9 @@ func TestNothingIsLostSilently(t *testing.T) {
 		for _, c := range conflicts {
 			fmt.Fprintf(&listed, "%s %s\n", c.Path, c.Lost)
 		}
-		there := news(joined)
+		there := uniqueTokens(joined)
 		for _, p := range []*peer{a, b} {
-			for token := range news(p.held) {
+			for token := range uniqueTokens(p.held) {
 				switch {
 				case there[token]:
 					kept++
@@ -89,9 +88,9 @@ func TestNothingIsLostSilently(t *testing.T) {
 	}
 }
 
-// TestWriteToAHiddenObjectIsListed: two sides create one name; a third, which
-// has seen the younger object only, writes to it after one side has hidden it.
-// That write is not shown, so it is listed.
+// TestWriteToAHiddenObjectIsListed lets two sides create the same name. A third replica has seen
+// only the younger object, and writes to it after one side has hidden it. That write is not
+// visible, so it must be reported as a conflict.
 func TestWriteToAHiddenObjectIsListed(t *testing.T) {
 	key := []byte("/registry/configmaps/default/c")
 	object := func(uid, token string) []byte {
@@ -110,7 +109,7 @@ func TestWriteToAHiddenObjectIsListed(t *testing.T) {
 			t.Errorf("%v, %+v, %v", outcome, conflicts, err)
 		}
 	}
-	// Nothing new, nothing listed.
+	// No new write, so no new conflict.
 	if _, _, conflicts, err := Merge(hiding, older); err != nil || len(conflicts) > 0 {
 		t.Errorf("%+v, %v", conflicts, err)
 	}

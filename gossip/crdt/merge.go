@@ -6,13 +6,13 @@ import (
 	"slices"
 )
 
-// Outcome says what a merge made of what was held.
+// Outcome describes what a merge did to the current record.
 type Outcome int
 
 const (
-	Kept     Outcome = iota // held includes all that came: nothing changes
-	Replaced                // what came includes all that was held and takes its place
-	Merged                  // both had changes of their own: they were joined
+	Kept     Outcome = iota // the current record includes the incoming one; nothing changes
+	Replaced                // the incoming record includes the current one and replaces it
+	Merged                  // the records had concurrent changes and were joined
 )
 
 // String returns the outcome as one word.
@@ -28,54 +28,53 @@ func (o Outcome) String() string {
 	return fmt.Sprintf("outcome %d", int(o))
 }
 
-// Merge joins the state of one key that came from another replica into the one
-// held, which is nil when the key was never written here. It is commutative,
-// associative and idempotent in what [AppendState] writes.
+// Merge joins a record from another replica into the current record of the same key. current is nil
+// if the key was never written here. Merge is commutative, associative and idempotent with respect
+// to the output of [AppendState].
 //
-// When one side includes the other, Merge returns that record as it is and
-// decodes no value. Joined, the record has the dot and the stamp of came, the
-// change that it brings in; revisions, version and lease are the caller's to
-// fill in. It fails with [ErrMalformed].
-func Merge(held, came *Record) (*Record, Outcome, []Conflict, error) {
-	if held == nil {
-		return came, Replaced, nil, nil
+// If one record includes the other, Merge returns it unchanged and decodes no value. A joined
+// record has the dot and the timestamp of incoming. The caller fills in revisions, version and
+// lease. Errors wrap [ErrMalformed].
+func Merge(current, incoming *Record) (*Record, Outcome, []Conflict, error) {
+	if current == nil {
+		return incoming, Replaced, nil, nil
 	}
-	if !bytes.Equal(held.Key, came.Key) {
-		return nil, Kept, nil, fmt.Errorf("merge key %q: %w: the other key is %q", held.Key, ErrMalformed, came.Key)
+	if !bytes.Equal(current.Key, incoming.Key) {
+		return nil, Kept, nil, fmt.Errorf("merge key %q: %w: the other key is %q", current.Key, ErrMalformed, incoming.Key)
 	}
-	if out, ok := dominant(held, came); ok {
-		if out == held {
-			return held, Kept, nil, nil
+	if out, ok := dominant(current, incoming); ok {
+		if out == current {
+			return current, Kept, nil, nil
 		}
-		return came, Replaced, nil, nil
+		return incoming, Replaced, nil, nil
 	}
-	a, err := decodeState(held)
+	a, err := decodeState(current)
 	if err != nil {
-		return nil, Kept, nil, fmt.Errorf("merge key %q: held: %w", held.Key, err)
+		return nil, Kept, nil, fmt.Errorf("merge key %q: current record: %w", current.Key, err)
 	}
-	b, err := decodeState(came)
+	b, err := decodeState(incoming)
 	if err != nil {
-		return nil, Kept, nil, fmt.Errorf("merge key %q: came: %w", held.Key, err)
+		return nil, Kept, nil, fmt.Errorf("merge key %q: incoming record: %w", current.Key, err)
 	}
 	switch {
 	case a.seen.Includes(b.seen):
-		return held, Kept, nil, nil
+		return current, Kept, nil, nil
 	case b.seen.Includes(a.seen):
-		return came, Replaced, nil, nil
+		return incoming, Replaced, nil, nil
 	}
-	s, conflicts := join(held.Key, a, b)
-	r := &Record{Key: held.Key, Dot: came.Dot, Stamp: came.Stamp, Unknown: came.Unknown}
-	s.show(r)
+	s, conflicts := join(current.Key, a, b)
+	r := &Record{Key: current.Key, Dot: incoming.Dot, Stamp: incoming.Stamp, Unknown: incoming.Unknown}
+	s.fillRecord(r)
 	return r, Merged, conflicts, nil
 }
 
-// dominant returns the record that includes the other when the dots tell.
-func dominant(held, came *Record) (*Record, bool) {
+// dominant returns the record that includes the other, if the dots alone show that.
+func dominant(current, incoming *Record) (*Record, bool) {
 	switch {
-	case !came.Joined() && held.Covers(came.Dot):
-		return held, true
-	case !held.Joined() && came.Covers(held.Dot):
-		return came, true
+	case !incoming.Joined() && current.Covers(incoming.Dot):
+		return current, true
+	case !current.Joined() && incoming.Covers(current.Dot):
+		return incoming, true
 	}
 	return nil, false
 }
@@ -87,55 +86,54 @@ func join(key []byte, a, b *state) (*state, []Conflict) {
 	delete(s.seen, forgottenDelete)
 	j := &joiner{key: string(key), a: side{seen: a.seen}, b: side{seen: b.seen}}
 	s.ended = slices.Compact(slices.Sorted(slices.Values(slices.Concat(a.ended, b.ended))))
-	for _, l := range a.lives {
+	for _, l := range a.incarnations {
 		switch m := b.find(l); {
 		case m != nil:
-			s.lives = append(s.lives, j.lives(l, m))
-		case !b.ends(l):
-			s.lives = append(s.lives, l)
+			s.incarnations = append(s.incarnations, j.joinIncarnation(l, m))
+		case !b.knowsDeleted(l):
+			s.incarnations = append(s.incarnations, l)
 		default:
-			j.died(l, b.seen)
+			j.noteDeleted(l, b.seen)
 		}
 	}
-	for _, m := range b.lives {
+	for _, m := range b.incarnations {
 		switch {
 		case a.find(m) != nil:
-		case !a.ends(m):
-			s.lives = append(s.lives, m)
+		case !a.knowsDeleted(m):
+			s.incarnations = append(s.incarnations, m)
 		default:
-			j.died(m, a.seen)
+			j.noteDeleted(m, a.seen)
 		}
 	}
-	slices.SortFunc(s.lives, func(l, m *life) int { return l.birth.compare(m.birth) })
-	s.choose()
-	for i, l := range s.lives {
+	slices.SortFunc(s.incarnations, func(l, m *incarnation) int { return l.created.compare(m.created) })
+	s.chooseVisible()
+	for i, l := range s.incarnations {
 		switch {
 		case i == s.visible:
 		case a.hides(l) || b.hides(l):
-			// It was listed then, but for what has been written to it since where
-			// it was still visible.
-			if s.visible >= 0 && i > s.visible && (a.hides(l) && b.shownNews(l, a.seen) || b.hides(l) && a.shownNews(l, b.seen)) {
-				j.hidden(l, s.lives[s.visible])
+			// The conflict was reported when l was hidden. Report it again only if l has since been
+			// written on a side where it was still visible.
+			if s.visible >= 0 && i > s.visible && (a.hides(l) && b.hasUnseenVisibleWrites(l, a.seen) || b.hides(l) && a.hasUnseenVisibleWrites(l, b.seen)) {
+				j.noteHidden(l, s.incarnations[s.visible])
 			}
 		case s.visible >= 0 && i > s.visible:
-			j.hidden(l, s.lives[s.visible])
+			j.noteHidden(l, s.incarnations[s.visible])
 		default:
-			j.finished(l, a.find(l), b.find(l))
+			j.noteFinalized(l, a.find(l), b.find(l))
 		}
 	}
 	return s, j.sorted()
 }
 
-// shownNews reports whether l is visible in s and holds writes that are not in
-// seen.
-func (s *state) shownNews(l *life, seen Vector) bool {
+// hasUnseenVisibleWrites reports whether l is visible in s and has writes that seen does not cover.
+func (s *state) hasUnseenVisibleWrites(l *incarnation, seen Vector) bool {
 	m := s.find(l)
-	return m != nil && !s.hides(l) && !newest(m.claims, seen).isZero()
+	return m != nil && !s.hides(l) && !newest(m.writers, seen).isZero()
 }
 
 // hides reports whether l is in s and not visible.
-func (s *state) hides(l *life) bool {
-	for i, m := range s.lives {
+func (s *state) hides(l *incarnation) bool {
+	for i, m := range s.incarnations {
 		if m.same(l) {
 			return i != s.visible
 		}
@@ -144,83 +142,83 @@ func (s *state) hides(l *life) bool {
 }
 
 // canonical returns l with its value in canonical form.
-func (l *life) canonical() *life {
+func (l *incarnation) canonical() *incarnation {
 	n := parseObject(l.value)
 	if n == nil {
 		return l
 	}
-	unite(n)
+	mergeApplierEntries(n)
 	out := *l
-	origin := l.birth.dot.Origin
+	origin := l.created.dot.Origin
 	out.steps = l.steps.of(origin, n).set(origin, n)
-	settle(n)
-	out.claims.owned(n)
+	normalizeManagedFields(n)
+	out.writers.normalizeOwners(n)
 	out.value = n.append(make([]byte, 0, len(l.value)))
 	return &out
 }
 
-// lives joins one life as the two sides hold it. Where one of them knew all of
-// the other, it stays as it was written, to the byte: whatever else the key has
-// been through, and has been forgotten on some replica, plays no part in it.
-func (j *joiner) lives(l, m *life) *life {
+// joinIncarnation joins the two sides' copies of one incarnation. If one copy includes the other,
+// it is returned byte for byte. Other changes of the key must not affect the result, because some
+// replicas may have forgotten them.
+func (j *joiner) joinIncarnation(l, m *incarnation) *incarnation {
 	switch {
 	case l.includes(m):
 		return l
 	case m.includes(l):
 		return m
 	}
-	out := &life{birth: l.birth, shared: l.shared, uid: l.uid, merged: true, seen: l.seen.Clone()}
+	out := &incarnation{created: l.created, shared: l.shared, uid: l.uid, merged: true, seen: l.seen.Clone()}
 	out.seen.Join(m.seen)
-	if m.birth.compare(l.birth) < 0 {
-		out.birth = m.birth
+	if m.created.compare(l.created) < 0 {
+		out.created = m.created
 	}
 	j.uid = l.uid
 	j.a.value, j.b.value = parseObject(l.value), parseObject(m.value)
 	if j.a.value == nil || j.b.value == nil {
-		// One of them is no object: such a write takes the place of the other.
+		// One value is not a JSON object, so one of the two wins completely.
 		win := l
-		if c := l.claims.whole.compare(m.claims.whole); c < 0 || c == 0 && bytes.Compare(l.value, m.value) < 0 {
+		if c := l.writers.whole.compare(m.writers.whole); c < 0 || c == 0 && bytes.Compare(l.value, m.value) < 0 {
 			win = m
 		}
-		if lose := map[bool]*life{true: m, false: l}[win == l]; !bytes.Equal(win.value, lose.value) {
-			j.opaque(lose, win)
+		if lose := map[bool]*incarnation{true: m, false: l}[win == l]; !bytes.Equal(win.value, lose.value) {
+			j.noteOpaque(lose, win)
 		}
-		out.claims, out.value, out.apiVersion = win.claims, win.value, win.apiVersion
+		out.writers, out.value, out.apiVersion = win.writers, win.value, win.apiVersion
 		return out.canonical()
 	}
-	unite(j.a.value)
-	unite(j.b.value)
-	raised := joinSteps(l.steps.of(l.birth.dot.Origin, j.a.value), m.steps.of(m.birth.dot.Origin, j.b.value), l.seen, m.seen)
+	mergeApplierEntries(j.a.value)
+	mergeApplierEntries(j.b.value)
+	raised := joinSteps(l.steps.of(l.created.dot.Origin, j.a.value), m.steps.of(m.created.dot.Origin, j.b.value), l.seen, m.seen)
 	for _, n := range []*node{j.a.value, j.b.value} {
 		if meta := n.get("metadata"); meta != nil && meta.kind == object {
 			meta.set("generation", nil)
 		}
 	}
 	var entries []string
-	if l.claims.whole == m.claims.whole {
-		entries = managers(j.a.value.get("apiVersion").text(), []*node{j.a.value, j.b.value}, l.claims, m.claims)
-		for _, c := range []*claims{l.claims, m.claims} {
-			c.gather()
-			c.spell(entries)
+	if l.writers.whole == m.writers.whole {
+		entries = managers(j.a.value.get("apiVersion").text(), []*node{j.a.value, j.b.value}, l.writers, m.writers)
+		for _, c := range []*writers{l.writers, m.writers} {
+			c.mergeAppliers()
+			c.expandOwners(entries)
 		}
 	}
-	c, v := j.places(l.claims, j.a.value, m.claims, j.b.value)
-	c.unspell(entries)
+	c, v := j.joinField(l.writers, j.a.value, m.writers, j.b.value)
+	c.collapseOwners(entries)
 	if v == nil {
 		v = &node{kind: object}
 	}
-	out.steps = raised.set(out.birth.dot.Origin, v)
-	settle(v)
-	c.owned(v)
-	out.claims, out.apiVersion = c, v.get("apiVersion").text()
+	out.steps = raised.set(out.created.dot.Origin, v)
+	normalizeManagedFields(v)
+	c.normalizeOwners(v)
+	out.writers, out.apiVersion = c, v.get("apiVersion").text()
 	out.value = v.append(make([]byte, 0, len(l.value)+len(m.value)/4))
 	return out
 }
 
-// finished reports whether the object is at the end of its deletion: nothing
-// holds it back any more, so that whoever had written this value would have
-// deleted it instead.
-func (l *life) finished() bool {
+// finalized reports whether the object's deletion is complete: it has a deletion timestamp, no
+// grace period and no finalizers. The API server would have deleted the object instead of writing
+// this value.
+func (l *incarnation) finalized() bool {
 	if !bytes.Contains(l.value, []byte(`"deletionTimestamp"`)) {
 		return false
 	}

@@ -6,13 +6,13 @@ import (
 	"strings"
 )
 
-// The form of a place says by what names its children go.
+// The form of a field defines how its children are named:
 //
-//	"f"            an object: member names
-//	"v"            a list that is a set: the items themselves, in JSON
-//	"k:name,port"  a list whose items are told apart by these members: a JSON
-//	               list of their values, null where one is missing
-//	"m:manager"    the same, and the order of the items means nothing
+//	"f"            an object: by member name
+//	"v"            a list that is a set: by the item itself, as JSON
+//	"k:name,port"  a list with these key fields: by a JSON list of the key
+//	               values, with null for a missing one
+//	"m:manager"    the same, but the order of the items does not matter
 const (
 	formFields    = "f"
 	formSet       = "v"
@@ -28,58 +28,57 @@ func isKeyed(form string) bool {
 
 func validForm(form string) bool { return form == formFields || form == formSet || isKeyed(form) }
 
-// paths is the set of places that one write changed, as a tree: what it changed
-// at one place and below.
+// paths is the set of fields that one write changed, as a tree.
 type paths struct {
-	whole   bool // all that is here; nothing further is said
-	marked  bool // what is here when nothing is below: the empty container, or
-	isEmpty bool // nothing at all
-	order   bool // the order of the items
-	form    string
-	kids    []kid[*paths] // by name
+	whole    bool // the whole field changed; the other fields of paths are unused
+	marked   bool // the write set isEmpty
+	isEmpty  bool // without children, the field is an empty container (true) or absent (false)
+	order    bool // the order of the items changed
+	form     string
+	children []child[*paths] // sorted by name
 }
 
-type kid[T any] struct {
+type child[T any] struct {
 	name string
 	at   T
 }
 
-func findKid[T any](kids []kid[T], name string) (int, bool) {
-	return slices.BinarySearchFunc(kids, name, func(k kid[T], name string) int { return strings.Compare(k.name, name) })
+func findChild[T any](children []child[T], name string) (int, bool) {
+	return slices.BinarySearchFunc(children, name, func(k child[T], name string) int { return strings.Compare(k.name, name) })
 }
 
-// kid returns the child by name, making it when it is not there.
-func (p *paths) kid(form, name string) *paths {
+// child returns the named child and creates it if necessary.
+func (p *paths) child(form, name string) *paths {
 	p.form = form
-	i, ok := findKid(p.kids, name)
+	i, ok := findChild(p.children, name)
 	if !ok {
-		p.kids = slices.Insert(p.kids, i, kid[*paths]{name, &paths{}})
+		p.children = slices.Insert(p.children, i, child[*paths]{name, &paths{}})
 	}
-	return p.kids[i].at
+	return p.children[i].at
 }
 
-// take adds all that is at the place.
-func (p *paths) take() { *p = paths{whole: true} }
+// setWhole marks the whole field as changed.
+func (p *paths) setWhole() { *p = paths{whole: true} }
 
 func (p *paths) mark(form string, isEmpty bool) {
 	p.form, p.marked, p.isEmpty = form, true, isEmpty
 }
 
-func (p *paths) empty() bool { return !p.whole && !p.marked && !p.order && len(p.kids) == 0 }
+func (p *paths) empty() bool { return !p.whole && !p.marked && !p.order && len(p.children) == 0 }
 
-// prune drops places below at which nothing changed.
+// prune removes the descendants that did not change.
 func (p *paths) prune() {
-	p.kids = slices.DeleteFunc(p.kids, func(k kid[*paths]) bool {
+	p.children = slices.DeleteFunc(p.children, func(k child[*paths]) bool {
 		k.at.prune()
 		return k.at.empty()
 	})
-	if !p.marked && !p.order && len(p.kids) == 0 {
+	if !p.marked && !p.order && len(p.children) == 0 {
 		p.form = ""
 	}
 }
 
-// touches reports whether the set has something at or below the members, or
-// all that is above them.
+// touches reports whether the write changed the field at members or one of its descendants, or
+// replaced one of its parents.
 func (p *paths) touches(members []string) bool {
 	for _, name := range members {
 		if p.whole {
@@ -88,17 +87,17 @@ func (p *paths) touches(members []string) bool {
 		if p.form != formFields {
 			return !p.empty()
 		}
-		i, ok := findKid(p.kids, name)
+		i, ok := findChild(p.children, name)
 		if !ok {
 			return false
 		}
-		p = p.kids[i].at
+		p = p.children[i].at
 	}
 	return !p.empty()
 }
 
-// takeAt adds all that is at the members.
-func (p *paths) takeAt(members []string) {
+// setWholeAt marks the whole field at members as changed.
+func (p *paths) setWholeAt(members []string) {
 	for _, name := range members {
 		if p.whole {
 			return
@@ -106,9 +105,9 @@ func (p *paths) takeAt(members []string) {
 		if p.form != "" && p.form != formFields {
 			break
 		}
-		p = p.kid(formFields, name)
+		p = p.child(formFields, name)
 	}
-	p.take()
+	p.setWhole()
 }
 
 const (
@@ -116,10 +115,10 @@ const (
 	pathMarked
 	pathEmpty
 	pathOrder
-	pathKids
+	pathChildren
 )
 
-// names numbers the strings of an encoding, so that each stands in it once.
+// names is the string table of an encoding. Each string is written only once.
 type names struct {
 	index map[string]uint64
 	list  []string
@@ -154,7 +153,7 @@ func (t *names) read(r *reader) string {
 	return t.list[i-1]
 }
 
-// encode returns the set in bytes, never none.
+// encode returns the encoding of the set, which is never empty.
 func (p *paths) encode() []byte { return p.append(nil, &names{}) }
 
 func (p *paths) append(b []byte, t *names) []byte {
@@ -171,16 +170,16 @@ func (p *paths) append(b []byte, t *names) []byte {
 	if p.order {
 		flags |= pathOrder
 	}
-	if len(p.kids) > 0 {
-		flags |= pathKids
+	if len(p.children) > 0 {
+		flags |= pathChildren
 	}
 	b = append(b, flags)
 	if flags != 0 {
 		b = t.append(b, p.form)
 	}
-	if len(p.kids) > 0 {
-		b = binary.AppendUvarint(b, uint64(len(p.kids)))
-		for _, k := range p.kids {
+	if len(p.children) > 0 {
+		b = binary.AppendUvarint(b, uint64(len(p.children)))
+		for _, k := range p.children {
 			b = t.append(b, k.name)
 			b = k.at.append(b, t)
 		}
@@ -188,7 +187,7 @@ func (p *paths) append(b []byte, t *names) []byte {
 	return b
 }
 
-// decodePaths reads what [paths.encode] wrote.
+// decodePaths decodes the output of [paths.encode].
 func decodePaths(b []byte) (*paths, error) {
 	r := reader{b: b}
 	p := r.paths(&names{}, 0)
@@ -208,7 +207,7 @@ func (r *reader) paths(t *names, depth int) *paths {
 	switch {
 	case r.err != nil || flags == 0 || flags == pathWhole:
 		return p
-	case p.whole || p.isEmpty && !p.marked || flags >= pathKids<<1 || depth > maxDepth:
+	case p.whole || p.isEmpty && !p.marked || flags >= pathChildren<<1 || depth > maxDepth:
 		r.fail("bad path")
 		return p
 	}
@@ -216,7 +215,7 @@ func (r *reader) paths(t *names, depth int) *paths {
 	if r.err == nil && !validForm(p.form) {
 		r.fail("unknown form")
 	}
-	if flags&pathKids == 0 {
+	if flags&pathChildren == 0 {
 		return p
 	}
 	n := r.count(2)
@@ -226,11 +225,11 @@ func (r *reader) paths(t *names, depth int) *paths {
 		if r.err != nil {
 			return p
 		}
-		if len(p.kids) > 0 && name <= p.kids[len(p.kids)-1].name {
+		if len(p.children) > 0 && name <= p.children[len(p.children)-1].name {
 			r.fail("names out of order")
 			return p
 		}
-		p.kids = append(p.kids, kid[*paths]{name, at})
+		p.children = append(p.children, child[*paths]{name, at})
 	}
 	return p
 }

@@ -5,41 +5,38 @@ import (
 	"fmt"
 )
 
-// Record is one change of one key as it is stored and replicated, with all the
-// key's state after it. Create, Mod, Version and Deadline are local to the
-// replica that holds it; the rest travels unchanged.
+// Record is one change of one key, together with the key's complete state after the change. It is
+// the unit of storage and replication. Create, Mod, Version and Deadline are local to a replica;
+// the other fields are replicated unchanged.
 //
-// Dot and Stamp name the change that brought the entry about: on the replica
-// that wrote it, the write; where concurrent changes were joined, the one that
-// came. The rest but the local numbers is a function of the changes included,
-// wherever they were joined.
+// Dot and Stamp identify the change that produced the record: the write itself or, after a join,
+// the incoming change. All other replicated fields depend only on the set of included changes, not
+// on where they were joined.
 //
-// Records are immutable once made: their slices are shared freely.
+// Records are immutable, so their slices can be shared.
 type Record struct {
 	Key     []byte
-	Value   []byte // what the key holds after the change; empty for a delete
+	Value   []byte // the value after the change; empty for a delete
 	Deleted bool
 
 	Dot   Dot
 	Stamp Stamp
 
-	Create  Revision // revision at which this life of the key began
+	Create  Revision // revision at which this incarnation was created
 	Mod     Revision // revision of this change
 	Version int64    // changes since Create, 1 for the create itself
 
 	Lease    int64 // lease the key is attached to, 0 for none
-	Deadline int64 // when the lease runs out by the clock of the stamp, Unix milliseconds, 0 for never
+	Deadline int64 // lease expiry in Unix milliseconds on the clock of Stamp, 0 for never
 
 	UID        string // of the visible object, empty when it has none
-	APIVersion string // it is stored in
+	APIVersion string // API version in which the object is stored
 
-	// Meta holds what else the state consists of, encoded: the changes
-	// included, who wrote which fields, lives that are hidden. It is empty for
-	// a key that was written once.
+	// Meta encodes the rest of the state: the version vector, the last writer of each field and the
+	// hidden incarnations. It is empty for a key that was written once.
 	Meta []byte
 
-	// Unknown holds the encoded fields that a newer version added, kept as
-	// they came.
+	// Unknown preserves encoded fields that a newer version added.
 	Unknown []byte
 }
 
@@ -55,13 +52,12 @@ func (r *Record) Covers(d Dot) bool {
 	return in.header()&metaSeen != 0 && in.covers(d)
 }
 
-// Joined reports whether the record came of joining concurrent changes. Then
-// its dot alone does not stand for all that it includes: another record may
-// cover the dot and lack the rest.
+// Joined reports whether the record is the result of joining concurrent changes. If so, its dot
+// does not summarize it: another record may cover the dot and still lack other changes.
 func (r *Record) Joined() bool { return len(r.Meta) > 1 && r.Meta[1]&metaJoined != 0 }
 
-// AppendState appends what is the same on every replica that includes the same
-// changes of the key: all but the dot, the stamp and the local numbers.
+// AppendState appends the part of r that is equal on all replicas that include the same changes of
+// the key. This excludes the dot, the timestamp and the local fields.
 func AppendState(b []byte, r *Record) ([]byte, error) {
 	s, err := decodeState(r)
 	if err != nil {
@@ -70,7 +66,7 @@ func AppendState(b []byte, r *Record) ([]byte, error) {
 	b = appendBlob(b, r.Key)
 	b = s.seen.Append(b)
 	b = s.appendEnded(b)
-	b = s.appendLives(b)
+	b = s.appendIncarnations(b)
 	if !r.Deleted {
 		b = appendBlob(b, r.UID)
 		b = appendBlob(b, r.APIVersion)
@@ -79,9 +75,8 @@ func AppendState(b []byte, r *Record) ([]byte, error) {
 	return b, nil
 }
 
-// Valid reports whether the record upholds its invariants: a key, a dot, a
-// stamp, and, once a replica has numbered it, revisions and a version that fit
-// together.
+// Valid checks the record's invariants. It must have a key, a dot and a timestamp. If it has a
+// revision, its revisions and version must be consistent.
 func (r *Record) Valid() error {
 	if err := r.valid(); err != nil {
 		return fmt.Errorf("validate record %q: %w", r.Key, err)
@@ -96,7 +91,7 @@ func (r *Record) valid() error {
 	case r.Dot.IsZero():
 		return errors.New("no dot")
 	case r.Stamp == 0:
-		return errors.New("no stamp")
+		return errors.New("no timestamp")
 	case r.Deleted && len(r.Value) > 0:
 		return errors.New("a delete carries a value")
 	case r.Mod < 0 || r.Create < 0 || r.Version < 0 || r.Deadline < 0:

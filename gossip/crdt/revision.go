@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// NodeNumber is the number a node got when it joined. It tells whose history a
-// revision belongs to.
+// NodeNumber is the number that a node got when it joined. It shows which node issued a revision.
 type NodeNumber uint16
 
 // Revision is a position in one node's history: 47 bits of hybrid time in
@@ -24,9 +23,9 @@ const (
 // revisionEpoch is tick 0: 47 bits of 10 µs last 44 years from here.
 const revisionEpoch = 1_735_689_600_000_000 // 2025-01-01T00:00:00Z in Unix microseconds
 
-// Clocks that show a time before FirstTime or from LastTime on are wrong. A
-// revision cannot say such a time; a year and a half before its end leaves room
-// for what follows the last one that was given out.
+// A clock is wrong if it shows a time before FirstTime, or at or after LastTime. Revisions cannot
+// represent times before FirstTime. LastTime is a year and a half before the end of their range,
+// which leaves room for the revisions that follow.
 var (
 	FirstTime = time.UnixMicro(revisionEpoch).UTC()
 	LastTime  = time.Date(2068, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -37,8 +36,7 @@ func revisionTicks(t time.Time) int64 {
 	return min(max(ticks, 0), maxRevisionTicks)
 }
 
-// RevisionAt returns the revision of node at t. A time outside the range gets
-// the nearest end.
+// RevisionAt returns the revision of node at t. It clamps t to the supported range.
 func RevisionAt(t time.Time, node NodeNumber) Revision {
 	return Revision(revisionTicks(t)<<revisionNodeBits | int64(node))
 }

@@ -5,18 +5,17 @@ import (
 	"sync"
 )
 
-// Type says how the values at one place of an object are merged. A nil Type is
-// one of which nothing is known: objects merge member by member, lists as one
-// value.
+// Type describes how one field of an object is merged. A nil Type means unknown: objects then merge
+// member by member, and lists as one value.
 //
-// Types are immutable and may refer to themselves.
+// Types are immutable and may be recursive.
 type Type struct {
-	atomic   bool             // one value, whatever it holds
-	required bool             // an object that is not legal with a part of its members
-	least    bool             // a list that is not legal when it is empty
-	form     string           // of a list: how its items are told apart; empty for a list that is one value
-	fields   map[string]*Type // of members by name
-	elem     *Type            // of other members, and of items
+	atomic   bool             // merges as one value
+	required bool             // an object with required members
+	nonEmpty bool             // a list that must not be empty
+	form     string           // how the items of a list are named; empty if the list merges as one value
+	fields   map[string]*Type // types of the members, by name
+	elem     *Type            // type of all other members, and of list items
 }
 
 func (t *Type) field(name string) *Type {
@@ -50,7 +49,7 @@ func (t *Type) formOf(n *node) string {
 	return t.form
 }
 
-// Schemas is a Schema made of others: the first that knows a kind says.
+// Schemas combines several schemas. The first one that knows a kind is used.
 type Schemas []Schema
 
 // Type implements [Schema].
@@ -63,7 +62,7 @@ func (s Schemas) Type(apiVersion, kind string) *Type {
 	return nil
 }
 
-// rootOf returns the type of an object, with metadata as all objects have it.
+// rootOf returns the type of a kind, or unknownKind if the schema does not know it.
 func rootOf(schema Schema, apiVersion, kind string) *Type {
 	if schema != nil {
 		if t := schema.Type(apiVersion, kind); t != nil {
@@ -88,5 +87,5 @@ var objectMeta = sync.OnceValue(func() *Type {
 	}}
 })
 
-// managerKeys tell the entries of managedFields apart.
+// managerKeys are the key fields of a managedFields entry.
 var managerKeys = []string{"manager", "operation", "subresource", "apiVersion"}

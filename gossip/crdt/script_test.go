@@ -12,19 +12,18 @@ import (
 	"testing"
 )
 
-// TestScripts runs the scripts in testdata: blocks of commands, a line of four
-// dashes, and what the commands print. MOOT_UPDATE=1 writes what they print now
-// into the files.
+// TestScripts runs the scripts in testdata. Each block has commands, a line of four dashes and the
+// expected output. MOOT_UPDATE=1 writes the actual output into the files. R and S name replicas.
 //
-//	load R OBJECT        put an object of testdata/objects
+//	load R OBJECT        put an object from testdata/objects
 //	put R VALUE          put a value
-//	edit R PATH=JSON ... put the object with places set; -PATH takes one away
+//	edit R PATH=JSON ... set fields of the object; -PATH removes one
 //	delete R
-//	forget R             forget a delete, as a replica does that knows all others have it
-//	merge R S            merge what S holds into R
+//	forget R             drop a tombstone, as a replica does once all others have it
+//	merge R S            merge the record of S into R
 //	exchange R S ...     merge among all until nothing changes, check they agree
 //	show R PATH ...
-//	schema R older|none  the replica has another schema from now on
+//	schema R older|none  switch the replica to another schema
 func TestScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -80,7 +79,7 @@ type script struct {
 	out          strings.Builder
 }
 
-// run returns the script with what its commands print now.
+// run returns the script with the actual output of its commands.
 func (s *script) run(text string) string {
 	var all strings.Builder
 	for i, block := range strings.Split(strings.TrimRight(text, "\n"), "\n\n") {
@@ -254,7 +253,7 @@ func (s *script) show(p *peer, places []string) {
 
 var place = regexp.MustCompile(`\.([A-Za-z0-9_/:-]+)|\[(\+|[0-9]+|[a-zA-Z]+=[^\]]*)\]|\["([^"]*)"\]`)
 
-// split cuts .spec.containers[name=web]["x.y"] into its parts.
+// split splits a path like .spec.containers[name=web]["x.y"] into its elements.
 func (s *script) split(path string) []string {
 	var parts []string
 	end := 0

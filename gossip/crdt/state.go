@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 )
 
-// tag is a dot with its stamp: what orders writes. The zero tag is before all.
+// tag is a dot with its timestamp. Tags order writes; the zero tag comes first.
 type tag struct {
 	stamp Stamp
 	dot   Dot
@@ -17,87 +17,87 @@ func (t tag) compare(u tag) int {
 
 func (t tag) isZero() bool { return t == tag{} }
 
-// life is one life of a key: from a create to the delete. Its identity is its
-// birth, or its UID when it is a shared one.
-type life struct {
-	birth      tag // of several, the oldest
+// incarnation is one object under a key, from its create to its delete. It is identified by its
+// create or, if it is shared, by its UID.
+type incarnation struct {
+	created    tag // the oldest create, if there were several
 	shared     bool
-	claims     *claims // of the places of value
-	steps      steps   // of metadata.generation
-	seen       Vector  // the changes of the key that whoever wrote it last knew; of all those, when merged
-	merged     bool    // the last writes of it are several, concurrent ones: the value is what they join to
+	writers    *writers // last writer of each field of value
+	steps      steps    // increments of metadata.generation
+	seen       Vector   // the key's version vector at the last write; their join if merged
+	merged     bool     // value is the join of several concurrent writes
 	uid        string
 	apiVersion string
 	value      []byte
 }
 
-// born returns the life that a create of value begins.
-func born(t tag, uid, apiVersion string, value []byte) *life {
-	return &life{birth: t, claims: &claims{whole: t}, uid: uid, apiVersion: apiVersion, value: value}
+// newIncarnation returns the incarnation that a create of value starts.
+func newIncarnation(t tag, uid, apiVersion string, value []byte) *incarnation {
+	return &incarnation{created: t, writers: &writers{whole: t}, uid: uid, apiVersion: apiVersion, value: value}
 }
 
-// includes reports whether l holds all that m does of the same life.
-func (l *life) includes(m *life) bool { return l.seen.Includes(m.seen) }
+// includes reports whether l has all changes of m, another copy of the same incarnation.
+func (l *incarnation) includes(m *incarnation) bool { return l.seen.Includes(m.seen) }
 
-// fresh reports whether l is as its create made it.
-func (l *life) fresh() bool {
-	return !l.shared && len(l.claims.kids) == 0 && l.claims.marker.isZero() && l.claims.whole == l.birth && l.steps == nil
+// fresh reports whether l is unchanged since its create.
+func (l *incarnation) fresh() bool {
+	return !l.shared && len(l.writers.children) == 0 && l.writers.marker.isZero() && l.writers.whole == l.created && l.steps == nil
 }
 
-// state is what a key holds, as an element of a join-semilattice: it is a
-// function of the changes in seen. lives are in the order of their births.
+// state is the state of one key, an element of a join-semilattice. It depends only on the changes
+// in seen. Incarnations are sorted by their create.
 type state struct {
-	seen    Vector
-	joined  bool // more than one change in seen has none after it
-	lives   []*life
-	visible int      // which of lives is, -1 when none is
-	ended   []string // shared UIDs whose lives are over, in order
+	seen         Vector
+	joined       bool // the latest changes in seen are concurrent
+	incarnations []*incarnation
+	visible      int      // index into incarnations, -1 if none is visible
+	ended        []string // sorted UIDs of deleted shared incarnations
 }
 
-// choose makes the oldest life visible, but for one that is at its end because
-// of what several wrote.
-func (s *state) choose() {
+// chooseVisible makes the oldest incarnation visible. It skips incarnations whose deletion was
+// completed by a join.
+func (s *state) chooseVisible() {
 	s.visible = -1
-	for i, l := range s.lives {
-		if !l.merged || !l.finished() {
+	for i, l := range s.incarnations {
+		if !l.merged || !l.finalized() {
 			s.visible = i
 			return
 		}
 	}
 }
 
-// show sets what r says of the key itself.
-func (s *state) show(r *Record) {
+// fillRecord copies the visible object and the encoded state into r.
+func (s *state) fillRecord(r *Record) {
 	r.Deleted = s.visible < 0
 	if !r.Deleted {
-		l := s.lives[s.visible]
+		l := s.incarnations[s.visible]
 		r.Value, r.UID, r.APIVersion = l.value, l.uid, l.apiVersion
 	}
 	r.Meta = s.appendMeta(nil, r)
 }
 
-// Encoding of a state into [Record.Meta]. What the record itself says is not
-// repeated: the whole of a key that was put once, or deleted after one origin
-// alone wrote it, is no bytes at all.
+// metaVersion is the version of the encoding of [Record.Meta]. The encoding omits everything that
+// the record's other fields imply. It is empty for a key that was written once, and for a deleted
+// key that only one origin wrote.
 const metaVersion = 1
 
 const (
-	metaSeen   = 1 << iota // a vector follows; else the record's dot is all that was seen
-	metaLives              // lives follow; else there is the record's own, born with it, or none
-	metaJoined             // the record's dot does not cover all that was seen
-	metaEnded              // shared UIDs follow whose lives are over
+	metaSeen         = 1 << iota // a version vector follows; otherwise it is just the record's dot
+	metaIncarnations             // incarnations follow; otherwise there is none, or one that this record created
+	metaJoined                   // the record's dot does not cover all that was seen
+	metaEnded                    // UIDs of deleted shared incarnations follow
 )
 
 const (
-	lifeShown  = 1 << iota // its value is the record's
-	lifeClaims             // claims follow; else its create wrote it all
-	lifeSteps              // steps of its generation follow
-	lifeShared             // its UID is its identity
-	lifeSeen               // what its writers knew follows; else it is all that was seen, and merged if that is joined
-	lifeMerged             // it is merged, with lifeSeen
+	incarnationVisible = 1 << iota // its value is the record's value
+	incarnationWriters             // writers follow; otherwise the create wrote all fields
+	incarnationSteps               // generation steps follow
+	incarnationShared              // it is identified by its UID
+	incarnationSeen                // its version vector follows; otherwise seen and merged come from the state
+	incarnationMerged              // merged is set; only with incarnationSeen
 )
 
-// appendMeta appends the encoding of s, but for what r says, to b.
+// appendMeta appends the encoding of s to b. It omits everything that r implies.
 func (s *state) appendMeta(b []byte, r *Record) []byte {
 	var flags byte
 	own := Vector{r.Dot.Origin: r.Dot.Seq}
@@ -107,11 +107,11 @@ func (s *state) appendMeta(b []byte, r *Record) []byte {
 	if s.joined {
 		flags |= metaJoined
 	}
-	plain := len(s.lives) == 0 && r.Deleted ||
-		len(s.lives) == 1 && !r.Deleted && s.lives[0].fresh() && s.lives[0].birth == tag{r.Stamp, r.Dot} &&
-			(!s.joined || own.Includes(s.lives[0].seen))
+	plain := len(s.incarnations) == 0 && r.Deleted ||
+		len(s.incarnations) == 1 && !r.Deleted && s.incarnations[0].fresh() && s.incarnations[0].created == tag{r.Stamp, r.Dot} &&
+			(!s.joined || own.Includes(s.incarnations[0].seen))
 	if !plain {
-		flags |= metaLives
+		flags |= metaIncarnations
 	}
 	if len(s.ended) > 0 {
 		flags |= metaEnded
@@ -126,8 +126,8 @@ func (s *state) appendMeta(b []byte, r *Record) []byte {
 	if flags&metaEnded != 0 {
 		b = s.appendEnded(b)
 	}
-	if flags&metaLives != 0 {
-		b = s.appendLives(b)
+	if flags&metaIncarnations != 0 {
+		b = s.appendIncarnations(b)
 	}
 	return b
 }
@@ -148,7 +148,7 @@ func (r *reader) ended() []string {
 			return nil
 		}
 		if len(all) > 0 && uid <= all[len(all)-1] {
-			r.fail("ended lives out of order")
+			r.fail("deleted UIDs out of order")
 			return nil
 		}
 		all = append(all, uid)
@@ -156,40 +156,40 @@ func (r *reader) ended() []string {
 	return all
 }
 
-func (s *state) appendLives(b []byte) []byte {
-	b = binary.AppendUvarint(b, uint64(len(s.lives)))
-	for i, l := range s.lives {
+func (s *state) appendIncarnations(b []byte) []byte {
+	b = binary.AppendUvarint(b, uint64(len(s.incarnations)))
+	for i, l := range s.incarnations {
 		var flags byte
 		if i == s.visible {
-			flags |= lifeShown
+			flags |= incarnationVisible
 		}
 		if !l.fresh() {
-			flags |= lifeClaims
+			flags |= incarnationWriters
 		}
 		if l.steps != nil {
-			flags |= lifeSteps
+			flags |= incarnationSteps
 		}
 		if l.shared {
-			flags |= lifeShared
+			flags |= incarnationShared
 		}
 		if !l.seen.Includes(s.seen) {
-			flags |= lifeSeen
+			flags |= incarnationSeen
 			if l.merged {
-				flags |= lifeMerged
+				flags |= incarnationMerged
 			}
 		}
 		b = append(b, flags)
-		b = appendTag(b, l.birth)
-		if flags&lifeSeen != 0 {
+		b = appendTag(b, l.created)
+		if flags&incarnationSeen != 0 {
 			b = l.seen.Append(b)
 		}
-		if flags&lifeClaims != 0 {
-			b = appendClaims(b, l.claims)
+		if flags&incarnationWriters != 0 {
+			b = appendWriters(b, l.writers)
 		}
-		if flags&lifeSteps != 0 {
+		if flags&incarnationSteps != 0 {
 			b = l.steps.append(b)
 		}
-		if flags&lifeShown == 0 {
+		if flags&incarnationVisible == 0 {
 			b = appendBlob(b, l.uid)
 			b = appendBlob(b, l.apiVersion)
 			b = appendBlob(b, l.value)
@@ -212,7 +212,7 @@ func appendBlob[T string | []byte](b []byte, v T) []byte {
 func (r *reader) tag() tag {
 	t := r.anyTag()
 	if r.err == nil && t.stamp == 0 {
-		r.fail("empty stamp")
+		r.fail("empty timestamp")
 	}
 	return t
 }
@@ -226,13 +226,13 @@ func (r *reader) anyTag() tag {
 	return t
 }
 
-// header reads the front of meta.
+// header reads the version and flags at the start of [Record.Meta].
 func (r *reader) header() (flags byte) {
 	if r.byte() != metaVersion && r.err == nil {
 		r.fail("unknown version of the state")
 	}
 	flags = r.byte()
-	if r.err == nil && (flags == 0 || flags&^(metaSeen|metaLives|metaJoined|metaEnded) != 0) {
+	if r.err == nil && (flags == 0 || flags&^(metaSeen|metaIncarnations|metaJoined|metaEnded) != 0) {
 		r.fail("unknown flags")
 	}
 	return flags
@@ -256,14 +256,14 @@ func decodeState(r *Record) (*state, error) {
 		s.ended = in.ended()
 	}
 	switch {
-	case flags&metaLives != 0:
-		in.lives(s, r)
+	case flags&metaIncarnations != 0:
+		in.incarnations(s, r)
 	case !r.Deleted:
-		l := born(tag{r.Stamp, r.Dot}, r.UID, r.APIVersion, r.Value)
+		l := newIncarnation(tag{r.Stamp, r.Dot}, r.UID, r.APIVersion, r.Value)
 		if l.seen = s.seen; s.joined {
 			l.seen = Vector{r.Dot.Origin: r.Dot.Seq}
 		}
-		s.lives, s.visible = []*life{l}, 0
+		s.incarnations, s.visible = []*incarnation{l}, 0
 	}
 	if in.err == nil && len(in.b) > 0 {
 		in.fail("bytes after the end")
@@ -277,75 +277,75 @@ func decodeState(r *Record) (*state, error) {
 	return s, nil
 }
 
-func (r *reader) lives(s *state, rec *Record) {
+func (r *reader) incarnations(s *state, rec *Record) {
 	n := r.count(18)
 	for i := range n {
-		l := r.life(s)
+		l := r.incarnation(s)
 		if r.err != nil {
 			return
 		}
 		if l.value == nil {
 			if s.visible >= 0 || rec.Deleted {
-				r.fail("the wrong life is shown")
+				r.fail("the wrong incarnation is visible")
 				return
 			}
 			s.visible = i
 			l.uid, l.apiVersion, l.value = rec.UID, rec.APIVersion, rec.Value
 		}
-		if i > 0 && s.lives[i-1].birth.compare(l.birth) >= 0 {
-			r.fail("lives out of order")
+		if i > 0 && s.incarnations[i-1].created.compare(l.created) >= 0 {
+			r.fail("incarnations out of order")
 			return
 		}
-		s.lives = append(s.lives, l)
+		s.incarnations = append(s.incarnations, l)
 	}
 	if s.visible < 0 && !rec.Deleted {
-		r.fail("no life is shown")
+		r.fail("no incarnation is visible")
 	}
 }
 
-// life reads one life. The value of the one that is shown is nil.
-func (r *reader) life(s *state) *life {
+// incarnation reads one incarnation. The value of the visible one is nil.
+func (r *reader) incarnation(s *state) *incarnation {
 	flags := r.byte()
-	if flags >= lifeMerged<<1 || flags&lifeMerged != 0 && flags&lifeSeen == 0 {
-		r.fail("unknown flags of a life")
+	if flags >= incarnationMerged<<1 || flags&incarnationMerged != 0 && flags&incarnationSeen == 0 {
+		r.fail("unknown incarnation flags")
 	}
-	l := &life{birth: r.tag(), shared: flags&lifeShared != 0, seen: s.seen, merged: s.joined}
-	l.claims = &claims{whole: l.birth}
-	if flags&lifeSeen != 0 {
-		l.seen, l.merged = r.vector(), flags&lifeMerged != 0
+	l := &incarnation{created: r.tag(), shared: flags&incarnationShared != 0, seen: s.seen, merged: s.joined}
+	l.writers = &writers{whole: l.created}
+	if flags&incarnationSeen != 0 {
+		l.seen, l.merged = r.vector(), flags&incarnationMerged != 0
 		if r.err == nil && (!s.joined || l.seen.Includes(s.seen) || !s.seen.Includes(l.seen)) {
-			r.fail("a life saw something else")
+			r.fail("version vector of an incarnation does not match the key's")
 		}
 	}
-	if r.err == nil && !l.seen.Covers(l.birth.dot) {
-		r.fail("a life was not seen")
+	if r.err == nil && !l.seen.Covers(l.created.dot) {
+		r.fail("create of an incarnation is not in its version vector")
 	}
-	if flags&lifeClaims != 0 {
-		l.claims = r.claims(l.seen)
+	if flags&incarnationWriters != 0 {
+		l.writers = r.writers(l.seen)
 	}
-	if flags&lifeSteps != 0 {
+	if flags&incarnationSteps != 0 {
 		l.steps = r.steps()
 	}
-	if flags&lifeShown == 0 {
+	if flags&incarnationVisible == 0 {
 		l.uid, l.apiVersion = string(r.bytes()), string(r.bytes())
 		l.value = append([]byte{}, r.bytes()...)
 	}
 	return l
 }
 
-// high is the highest stamp in the state.
-func (s *state) high() Stamp {
+// maxStamp returns the highest timestamp in the state.
+func (s *state) maxStamp() Stamp {
 	var h Stamp
-	for _, l := range s.lives {
-		h = max(h, l.birth.stamp)
-		l.claims.each(func(t *tag) { h = max(h, t.stamp) })
+	for _, l := range s.incarnations {
+		h = max(h, l.created.stamp)
+		l.writers.each(func(t *tag) { h = max(h, t.stamp) })
 	}
 	return h
 }
 
-// find returns what s has of the life l, nil when it has none of it.
-func (s *state) find(l *life) *life {
-	for _, m := range s.lives {
+// find returns the copy of l in s, or nil.
+func (s *state) find(l *incarnation) *incarnation {
+	for _, m := range s.incarnations {
 		if m.same(l) {
 			return m
 		}

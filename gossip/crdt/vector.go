@@ -8,25 +8,24 @@ import (
 	"slices"
 )
 
-// Vector is a version vector: for each origin, the highest sequence of its
-// changes that are included, with all before it. An origin that is absent
-// contributed nothing.
+// Vector is a version vector. For each origin it stores a sequence number, and it includes all
+// changes of that origin up to that number. It includes no changes of an absent origin.
 //
-// The vector of a key counts that key's changes only; the vector of a replica
-// counts all of them.
+// The version vector of a key counts only that key's changes. The version vector of a replica
+// counts all changes.
 type Vector map[Origin]uint64
 
 // Covers reports whether the change d is included. The zero dot always is.
 func (v Vector) Covers(d Dot) bool { return d.IsZero() || v[d.Origin] >= d.Seq }
 
-// Note includes the change d and all of its origin before it.
+// Note adds the change d, and all earlier changes of its origin, to v.
 func (v Vector) Note(d Dot) {
 	if !d.IsZero() && v[d.Origin] < d.Seq {
 		v[d.Origin] = d.Seq
 	}
 }
 
-// Join includes all that w includes.
+// Join adds all changes in w to v.
 func (v Vector) Join(w Vector) {
 	for o, seq := range w {
 		v.Note(Dot{Origin: o, Seq: seq})
@@ -51,10 +50,10 @@ func (v Vector) Clone() Vector {
 	return maps.Clone(v)
 }
 
-// maxOrigins bounds the origins of a vector that is decoded.
+// maxOrigins limits the number of origins in a decoded version vector.
 const maxOrigins = 1 << 20
 
-// Append appends the encoding of v to b. Equal vectors encode equally.
+// Append appends the encoding of v to b. Equal version vectors have equal encodings.
 func (v Vector) Append(b []byte) []byte {
 	origins := make([]Origin, 0, len(v))
 	for o, seq := range v {
@@ -71,7 +70,7 @@ func (v Vector) Append(b []byte) []byte {
 	return b
 }
 
-// DecodeVector decodes what [Vector.Append] wrote, all of b. It fails with
+// DecodeVector decodes the output of [Vector.Append], which must fill all of b. Errors wrap
 // [ErrMalformed].
 func DecodeVector(b []byte) (Vector, error) {
 	r := reader{b: b}
@@ -85,8 +84,7 @@ func DecodeVector(b []byte) (Vector, error) {
 	return v, nil
 }
 
-// reader takes values off the front of b. After the first error it returns
-// zeros.
+// reader decodes values from the start of b. After the first error it returns zero values.
 type reader struct {
 	b   []byte
 	err error
@@ -109,7 +107,7 @@ func (r *reader) uvarint() uint64 {
 	return u
 }
 
-// count returns a number of things that follow, each at least size bytes long.
+// count reads the length of a list whose elements take at least size bytes each.
 func (r *reader) count(size int) int {
 	n := r.uvarint()
 	if n > uint64(len(r.b)/size) {
@@ -121,7 +119,7 @@ func (r *reader) count(size int) int {
 
 func (r *reader) uint64() uint64 {
 	if len(r.b) < 8 {
-		r.fail("cut short")
+		r.fail("truncated")
 		return 0
 	}
 	u := binary.BigEndian.Uint64(r.b)
@@ -131,7 +129,7 @@ func (r *reader) uint64() uint64 {
 
 func (r *reader) byte() byte {
 	if len(r.b) == 0 {
-		r.fail("cut short")
+		r.fail("truncated")
 		return 0
 	}
 	c := r.b[0]

@@ -9,9 +9,9 @@ import (
 // its field set. There is one format.
 const fieldsType = "fieldsType"
 
-// named returns an entry of an unordered list with the members that its name
-// says, nil when nothing else is in it.
-func named(form, name string, n *node) *node {
+// withKeyFields returns an entry of an unordered list with its key fields restored from name. It
+// returns nil if the entry has no other fields.
+func withKeyFields(form, name string, n *node) *node {
 	if n == nil || n.kind != object {
 		return n
 	}
@@ -38,9 +38,8 @@ func named(form, name string, n *node) *node {
 	return out
 }
 
-// settle brings the managedFields of an object into the one order and form that
-// a join gives them.
-func settle(n *node) {
+// normalizeManagedFields sorts the managedFields of an object and brings them into canonical form.
+func normalizeManagedFields(n *node) {
 	entries := n.at("metadata", "managedFields")
 	form := objectMeta().fields["managedFields"].form
 	if entries == nil || entries.empty() {
@@ -56,7 +55,7 @@ func settle(n *node) {
 	}
 	all := make([]entry, 0, len(names))
 	for i, name := range names {
-		if item := named(form, name, entries.items[i]); item != nil {
+		if item := withKeyFields(form, name, entries.items[i]); item != nil {
 			all = append(all, entry{name, item})
 		}
 	}

@@ -5,14 +5,15 @@ import (
 	"strings"
 )
 
-// Fields that validation, or their meaning, ties together change hands
-// together: a write that changes one of them takes them all.
+// This file holds the merge rules for fields that must not come from different writes, because the
+// mix would be invalid or meaningless. A write that changes one field of a group counts as a write
+// of the whole group. To add a rule, add a group to groupsOf and a script to testdata/groups.txt.
 
-// groupsOf returns the groups of a kind. Each is a list of places.
+// groupsOf returns the field groups of a kind. Each group is a list of dotted paths.
 func groupsOf(group, kind string) [][]string {
 	switch group + "/" + kind {
 	case "/Pod":
-		// Where a pod runs, and what the kubelet there says of it.
+		// The pod's node, and the status that the kubelet on that node reports.
 		return [][]string{{"spec.nodeName", "status.phase", "status.hostIP", "status.hostIPs", "status.podIP", "status.podIPs",
 			"status.startTime", "status.containerStatuses", "status.initContainerStatuses", "status.ephemeralContainerStatuses"}}
 	case "/Service":
@@ -55,7 +56,7 @@ func groupsOf(group, kind string) [][]string {
 	return nil
 }
 
-// podTemplate returns where the spec of a pod is in a kind.
+// podTemplate returns the path of the pod spec in a kind, or nil if it has none.
 func podTemplate(group, kind string) (specAt []string) {
 	switch group + "/" + kind {
 	case "/Pod":
@@ -70,30 +71,30 @@ func podTemplate(group, kind string) (specAt []string) {
 	return nil
 }
 
-// tie adds to p what goes with what is in it.
-func tie(p *paths, old, now *node, apiVersion, kind string) {
+// applyMergeRules extends p by all fields that must change together with the fields in p.
+func applyMergeRules(p *paths, old, now *node, apiVersion, kind string) {
 	group, _, found := strings.Cut(apiVersion, "/")
 	if !found {
 		group = ""
 	}
 	if at := podTemplate(group, kind); at != nil {
-		tiePodSpec(p, old, now, at)
+		groupPodSpec(p, old, now, at)
 	}
 	for _, places := range groupsOf(group, kind) {
-		together(p, places)
+		addGroup(p, places)
 	}
-	together(p, []string{"metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds"})
+	addGroup(p, []string{"metadata.deletionTimestamp", "metadata.deletionGracePeriodSeconds"})
 	switch group + "/" + kind {
 	case "/ConfigMap":
-		tieKeys(p)
+		groupConfigMapKeys(p)
 	case "/Secret":
 		if t := now.get("type").text(); t != "Opaque" && t != "" {
-			together(p, []string{"type", "data"}) // a certificate goes with its key
+			addGroup(p, []string{"type", "data"}) // a certificate and its key must match
 		}
 	}
 }
 
-func together(p *paths, places []string) {
+func addGroup(p *paths, places []string) {
 	all := make([][]string, len(places))
 	touched := false
 	for i, place := range places {
@@ -102,63 +103,62 @@ func together(p *paths, places []string) {
 	}
 	for _, members := range all {
 		if touched {
-			p.takeAt(members)
+			p.setWholeAt(members)
 		}
 	}
 }
 
-// tieKeys takes a key of a ConfigMap's data and binaryData together: only one
-// of the two may have it.
-func tieKeys(p *paths) {
+// groupConfigMapKeys groups equal keys of a ConfigMap's data and binaryData, because a key may be
+// in only one of them.
+func groupConfigMapKeys(p *paths) {
 	for _, pair := range [][2]string{{"data", "binaryData"}, {"binaryData", "data"}} {
-		i, ok := findKid(p.kids, pair[0])
-		if !ok || p.kids[i].at.form != formFields {
+		i, ok := findChild(p.children, pair[0])
+		if !ok || p.children[i].at.form != formFields {
 			continue
 		}
-		for _, k := range slices.Clone(p.kids[i].at.kids) {
-			p.takeAt([]string{pair[1], k.name})
+		for _, k := range slices.Clone(p.children[i].at.children) {
+			p.setWholeAt([]string{pair[1], k.name})
 		}
 	}
 }
 
-// Members of a pod's spec that a write may change without regard to the rest.
+// Fields of a pod spec and of a container that can change independently of all others.
 var (
-	freePodFields = []string{"nodeSelector", "tolerations", "affinity", "topologySpreadConstraints", "terminationGracePeriodSeconds",
+	independentPodFields = []string{"nodeSelector", "tolerations", "affinity", "topologySpreadConstraints", "terminationGracePeriodSeconds",
 		"schedulerName", "ephemeralContainers", "imagePullSecrets", "hostAliases", "enableServiceLinks", "activeDeadlineSeconds", "nodeName"}
-	freeContainerFields = []string{"image", "imagePullPolicy", "command", "args", "workingDir", "env", "envFrom", "resources",
+	independentContainerFields = []string{"image", "imagePullPolicy", "command", "args", "workingDir", "env", "envFrom", "resources",
 		"terminationMessagePath", "terminationMessagePolicy", "livenessProbe", "readinessProbe", "startupProbe", "lifecycle", "ports"}
 )
 
-// tiePodSpec decides whether what a write changed in a pod's spec can be mixed
-// with another write. A volume that comes and a mount of it can, and so can
-// the free fields. Anything else takes the whole of the spec that refers to
-// itself by name.
-func tiePodSpec(p *paths, old, now *node, specAt []string) {
+// groupPodSpec decides whether a change to a pod spec can be mixed with another write. That is safe
+// for the independent fields, and for a new volume with its mounts. Any other change counts as a
+// write of the whole spec, because the parts of a spec refer to each other by name.
+func groupPodSpec(p *paths, old, now *node, specAt []string) {
 	spec := p
 	for _, name := range specAt {
-		i, ok := findKid(spec.kids, name)
+		i, ok := findChild(spec.children, name)
 		if !ok || spec.form != formFields {
 			return
 		}
-		spec = spec.kids[i].at
+		spec = spec.children[i].at
 	}
 	if spec.whole || spec.form != formFields {
 		return
 	}
-	if !freePodSpec(spec, old.at(specAt...), now.at(specAt...)) {
+	if !isIndependentPodSpecChange(spec, old.at(specAt...), now.at(specAt...)) {
 		if len(specAt) > 1 {
-			spec.take()
+			spec.setWhole()
 			return
 		}
-		_, bound := findKid(spec.kids, "nodeName")
+		_, bound := findChild(spec.children, "nodeName")
 		for _, name := range memberNames(old.at(specAt...), now.at(specAt...)) {
 			if name != "nodeName" || bound {
-				spec.takeAt([]string{name})
+				spec.setWholeAt([]string{name})
 			}
 		}
 		return
 	}
-	tieContainerNames(spec)
+	groupContainerNames(spec)
 }
 
 func memberNames(nodes ...*node) []string {
@@ -175,17 +175,17 @@ func memberNames(nodes ...*node) []string {
 	return slices.Compact(names)
 }
 
-func freePodSpec(spec *paths, old, now *node) bool {
+func isIndependentPodSpecChange(spec *paths, old, now *node) bool {
 	if spec.marked {
 		return false
 	}
-	for _, k := range spec.kids {
+	for _, k := range spec.children {
 		switch {
-		case slices.Contains(freePodFields, k.name):
+		case slices.Contains(independentPodFields, k.name):
 		case k.name == "volumes":
-			for _, v := range k.at.kids {
-				if k.at.whole || child(old.get("volumes"), k.at.form, v.name) != nil {
-					return false // a volume goes or becomes another
+			for _, v := range k.at.children {
+				if k.at.whole || childValue(old.get("volumes"), k.at.form, v.name) != nil {
+					return false // a volume is removed or changed
 				}
 			}
 			if k.at.whole {
@@ -195,11 +195,11 @@ func freePodSpec(spec *paths, old, now *node) bool {
 			if k.at.whole {
 				return false
 			}
-			for _, c := range k.at.kids {
-				if c.at.whole && k.name == "containers" && child(now.get(k.name), k.at.form, c.name) == nil {
-					return false // the other side may take the last one
+			for _, c := range k.at.children {
+				if c.at.whole && k.name == "containers" && childValue(now.get(k.name), k.at.form, c.name) == nil {
+					return false // the other side may remove the last container
 				}
-				if !freeContainer(c.at, child(old.get(k.name), k.at.form, c.name), child(now.get(k.name), k.at.form, c.name), old) {
+				if !isIndependentContainerChange(c.at, childValue(old.get(k.name), k.at.form, c.name), childValue(now.get(k.name), k.at.form, c.name), old) {
 					return false
 				}
 			}
@@ -210,33 +210,33 @@ func freePodSpec(spec *paths, old, now *node) bool {
 	return true
 }
 
-// freeContainer reports whether the change of a container leaves alone what
-// the pod's other parts refer to.
-func freeContainer(p *paths, old, now, oldSpec *node) bool {
+// isIndependentContainerChange reports whether a change to a container is safe to mix with changes
+// to the rest of the pod spec.
+func isIndependentContainerChange(p *paths, old, now, oldSpec *node) bool {
 	if now == nil {
-		return true // it goes, with all it mounts
+		return true // the container is removed together with its mounts
 	}
 	if now.at("resources", "claims") != nil || now.get("volumeDevices") != nil {
 		return false
 	}
 	mounts := now.get("volumeMounts")
-	if mounts != nil && !onlyNew(old.get("volumeMounts"), mounts, oldSpec) {
+	if mounts != nil && !mountsOnlyNewVolumes(old.get("volumeMounts"), mounts, oldSpec) {
 		return false
 	}
 	if p.whole {
 		return old == nil
 	}
-	for _, k := range p.kids {
-		if k.name != "volumeMounts" && !slices.Contains(freeContainerFields, k.name) {
+	for _, k := range p.children {
+		if k.name != "volumeMounts" && !slices.Contains(independentContainerFields, k.name) {
 			return false
 		}
 	}
 	return true
 }
 
-// onlyNew reports whether the mounts that were not there before mount volumes
-// that were not there before either: nobody else can have taken those away.
-func onlyNew(old, now, oldSpec *node) bool {
+// mountsOnlyNewVolumes reports whether all new mounts refer to new volumes. No concurrent write can
+// have removed those.
+func mountsOnlyNewVolumes(old, now, oldSpec *node) bool {
 	volumes, ok := itemNames(oldSpec.get("volumes"), formKeyed+"name")
 	if !ok {
 		return false
@@ -254,20 +254,20 @@ func onlyNew(old, now, oldSpec *node) bool {
 	return true
 }
 
-// tieContainerNames takes the name of a container that comes in all the lists
-// in which it might be.
-func tieContainerNames(spec *paths) {
+// groupContainerNames marks the name of an added or removed container as written in both containers
+// and initContainers, because a name may be in only one of them.
+func groupContainerNames(spec *paths) {
 	lists := []string{"containers", "initContainers"}
 	for i, name := range lists {
-		at, ok := findKid(spec.kids, name)
+		at, ok := findChild(spec.children, name)
 		if !ok {
 			continue
 		}
-		for _, c := range slices.Clone(spec.kids[at].at.kids) {
+		for _, c := range slices.Clone(spec.children[at].at.children) {
 			if c.at.whole {
-				other := spec.kid(formFields, lists[1-i])
+				other := spec.child(formFields, lists[1-i])
 				if !other.whole {
-					other.kid(formKeyed+"name", c.name).take()
+					other.child(formKeyed+"name", c.name).setWhole()
 				}
 			}
 		}

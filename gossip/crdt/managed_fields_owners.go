@@ -2,15 +2,15 @@ package crdt
 
 import "slices"
 
-// A write of a field is also the last word on which managers own it: whoever
-// wrote the value wrote the entries of managedFields with it. So each claim of
-// a place stands for claims of that place in the field set of every manager.
-// They are written out for a join and taken back after.
+// A write to a field also decides which managers own the field, because the same write updated
+// managedFields. So the last writer of a field is implicitly the last writer of that field in every
+// manager's field set. expandOwners makes these writers explicit before a join, and collapseOwners
+// removes them afterwards.
 
-// fieldPath is a place as the field sets of managedFields write it.
+// fieldPath is a path in the notation of managedFields field sets.
 type fieldPath []string
 
-// fieldName translates one step of a place.
+// fieldName translates one path element to that notation.
 func fieldName(form, name string) (string, bool) {
 	switch {
 	case form == formFields:
@@ -34,10 +34,9 @@ func fieldName(form, name string) (string, bool) {
 	return "k:" + string(item.append(nil)), true
 }
 
-// eachPlace calls f for every place below c that one write holds, from the top
-// down.
-func (c *claims) eachPlace(at fieldPath, f func(fieldPath, tag)) {
-	for _, k := range c.kids {
+// eachField calls f, parents first, for every field below c that has a writer.
+func (c *writers) eachField(at fieldPath, f func(fieldPath, tag)) {
+	for _, k := range c.children {
 		name, ok := fieldName(c.form, k.name)
 		if !ok || len(at) == 1 && at[0] == "f:metadata" && k.name == "managedFields" {
 			continue
@@ -46,14 +45,14 @@ func (c *claims) eachPlace(at fieldPath, f func(fieldPath, tag)) {
 		if !k.at.whole.isZero() {
 			f(here, k.at.whole)
 		}
-		k.at.eachPlace(here, f)
+		k.at.eachField(here, f)
 	}
 }
 
-// managers returns the names of the entries of managedFields, in the values
-// and the claims of them, whose field sets speak of the version the object is
-// stored in, or of any: most fields have one name in all versions.
-func managers(version string, values []*node, held ...*claims) []string {
+// managers returns the names of the managedFields entries in the given values and trees. It keeps
+// entries for the object's stored version, and entries of appliers in any version, because most
+// fields have the same name in all versions.
+func managers(version string, values []*node, held ...*writers) []string {
 	var all []string
 	form := objectMeta().fields["managedFields"].form
 	for _, v := range values {
@@ -62,8 +61,8 @@ func managers(version string, values []*node, held ...*claims) []string {
 		}
 	}
 	for _, c := range held {
-		if entries := c.kid("metadata").kid("managedFields"); entries != nil && entries.form == form {
-			for _, k := range entries.kids {
+		if entries := c.child("metadata").child("managedFields"); entries != nil && entries.form == form {
+			for _, k := range entries.children {
 				all = append(all, k.name)
 			}
 		}
@@ -82,9 +81,9 @@ func managers(version string, values []*node, held ...*claims) []string {
 	})
 }
 
-// orderly reports whether the entries of managedFields can be told apart and
-// their field sets are such: else the object merges as one value.
-func orderly(n *node) bool {
+// hasMergeableMetadata reports whether n has a metadata object whose managedFields entries have
+// distinct keys and well-formed field sets. Otherwise the object merges as one value.
+func hasMergeableMetadata(n *node) bool {
 	meta := n.get("metadata")
 	entries := meta.get("managedFields")
 	if meta == nil || meta.kind != object || entries == nil {
@@ -105,21 +104,20 @@ func allObjects(n *node) bool {
 	return n.kind == object && !slices.ContainsFunc(n.members, func(m member) bool { return !allObjects(m.node) })
 }
 
-// owned brings the claims of a value into the form that they have after a
-// join.
-func (c *claims) owned(n *node) {
+// normalizeOwners brings the writers of the value n into the form that a join produces.
+func (c *writers) normalizeOwners(n *node) {
 	entries := managers(n.get("apiVersion").text(), []*node{n}, c)
-	c.gather()
-	c.spell(entries)
-	c.unspell(entries)
+	c.mergeAppliers()
+	c.expandOwners(entries)
+	c.collapseOwners(entries)
 	c.nameAppliers(n)
 }
 
-// spell writes out the claims that stand for those of the managers.
-func (c *claims) spell(managers []string) {
+// expandOwners copies the writer of each field into the field set of each manager.
+func (c *writers) expandOwners(managers []string) {
 	form := objectMeta().fields["managedFields"].form
 	for _, manager := range managers {
-		c.eachPlace(nil, func(at fieldPath, t tag) {
+		c.eachField(nil, func(at fieldPath, t tag) {
 			to := c.reach(t, step{formFields, "metadata"}, step{formFields, "managedFields"}, step{form, manager}, step{formFields, "fieldsV1"})
 			for _, name := range at {
 				to = to.reach(t, step{formFields, name})
@@ -132,68 +130,68 @@ func (c *claims) spell(managers []string) {
 	}
 }
 
-// reach returns the place below, made when it is not there; nil when all of it
-// was written after t, or is of another form.
-func (c *claims) reach(t tag, steps ...step) *claims {
+// reach returns the descendant at steps and creates it if necessary. It returns nil if a field on
+// the path was replaced after t or has a different form.
+func (c *writers) reach(t tag, steps ...step) *writers {
 	for _, s := range steps {
 		if c == nil || c.form != "" && c.form != s.form {
 			return nil
 		}
 		c.form = s.form
-		i, ok := findKid(c.kids, s.name)
+		i, ok := findChild(c.children, s.name)
 		if !ok {
-			c.kids = slices.Insert(c.kids, i, kid[*claims]{s.name, &claims{}})
+			c.children = slices.Insert(c.children, i, child[*writers]{s.name, &writers{}})
 		}
-		if c = c.kids[i].at; c.whole.compare(t) > 0 {
+		if c = c.children[i].at; c.whole.compare(t) > 0 {
 			return nil
 		}
 	}
 	return c
 }
 
-// forget drops what is below and not after t.
-func (c *claims) forget(t tag) {
+// forget drops all writes below c that are not newer than t.
+func (c *writers) forget(t tag) {
 	if c.marker.compare(t) <= 0 {
 		c.marker, c.isEmpty = tag{}, false
 	}
 	if c.order.compare(t) <= 0 {
 		c.order, c.seq = tag{}, nil
 	}
-	c.kids = slices.DeleteFunc(c.kids, func(k kid[*claims]) bool {
+	c.children = slices.DeleteFunc(c.children, func(k child[*writers]) bool {
 		if !k.at.whole.isZero() && k.at.whole.compare(t) <= 0 {
 			k.at.whole = tag{}
 		}
 		k.at.forget(t)
-		return k.at.nothing()
+		return k.at.isZero()
 	})
-	c.settle()
+	c.clearUnusedForm()
 }
 
-func (c *claims) nothing() bool {
-	return c.whole.isZero() && c.marker.isZero() && c.order.isZero() && len(c.kids) == 0
+func (c *writers) isZero() bool {
+	return c.whole.isZero() && c.marker.isZero() && c.order.isZero() && len(c.children) == 0
 }
 
-func (c *claims) settle() {
-	if c.marker.isZero() && c.order.isZero() && len(c.kids) == 0 {
+func (c *writers) clearUnusedForm() {
+	if c.marker.isZero() && c.order.isZero() && len(c.children) == 0 {
 		c.form = ""
 	}
 }
 
-// unspell takes back what spell wrote out, in what a join made of it.
-func (c *claims) unspell(managers []string) {
-	entries := c.kid("metadata").kid("managedFields")
+// collapseOwners undoes expandOwners in the result of a join.
+func (c *writers) collapseOwners(managers []string) {
+	entries := c.child("metadata").child("managedFields")
 	if entries == nil {
 		return
 	}
 	for _, manager := range managers {
-		fields := entries.kid(manager).kid("fieldsV1")
+		fields := entries.child(manager).child("fieldsV1")
 		if fields == nil {
 			continue
 		}
-		c.eachPlace(nil, func(at fieldPath, t tag) {
+		c.eachField(nil, func(at fieldPath, t tag) {
 			to := fields
 			for _, name := range at {
-				to = to.kid(name)
+				to = to.child(name)
 			}
 			if to != nil && to.whole.compare(t) <= 0 {
 				to.whole = tag{}
@@ -201,29 +199,30 @@ func (c *claims) unspell(managers []string) {
 			}
 		})
 	}
-	c.kid("metadata").kid("managedFields").drop()
+	c.child("metadata").child("managedFields").prune()
 	for _, name := range []string{"managedFields", "metadata"} {
 		parent := c
 		if name == "managedFields" {
-			parent = c.kid("metadata")
+			parent = c.child("metadata")
 		}
-		if i, ok := findKid(parent.kids, name); ok && parent.kids[i].at.nothing() {
-			parent.kids = slices.Delete(parent.kids, i, i+1)
-			parent.settle()
+		if i, ok := findChild(parent.children, name); ok && parent.children[i].at.isZero() {
+			parent.children = slices.Delete(parent.children, i, i+1)
+			parent.clearUnusedForm()
 		}
 	}
 }
 
-// drop removes the places below that nobody claims.
-func (c *claims) drop() {
-	c.kids = slices.DeleteFunc(c.kids, func(k kid[*claims]) bool {
-		k.at.drop()
-		return k.at.nothing()
+// prune removes the descendants that have no writer.
+func (c *writers) prune() {
+	c.children = slices.DeleteFunc(c.children, func(k child[*writers]) bool {
+		k.at.prune()
+		return k.at.isZero()
 	})
-	c.settle()
+	c.clearUnusedForm()
 }
 
-// isBookkeeping reports whether nobody writes a place for its own sake.
+// isBookkeeping reports whether the API server maintains the field as a side effect of other
+// writes.
 func isBookkeeping(at []step) bool {
 	return len(at) >= 2 && at[0].name == "metadata" && (at[1].name == "managedFields" || at[1].name == "creationTimestamp")
 }
