@@ -6,14 +6,14 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// age orders members by how long they have run. The oldest leads.
+// age orders members by start time. The oldest member leads.
 type age struct {
-	birth crdt.Stamp
-	name  string // breaks ties
+	startTime crdt.Stamp
+	name      string // breaks ties
 }
 
 func (a age) compare(b age) int {
-	return cmp.Or(cmp.Compare(a.birth, b.birth), cmp.Compare(a.name, b.name))
+	return cmp.Or(cmp.Compare(a.startTime, b.startTime), cmp.Compare(a.name, b.name))
 }
 
 // before reports whether a has run for longer than b.

@@ -11,7 +11,7 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// callKind is what a follower asks its leader to do.
+// callKind is the operation that a follower forwards to its leader.
 type callKind byte
 
 const (
@@ -20,24 +20,25 @@ const (
 	callRevoke
 	callKeepAlive
 	callCompact
-	callFresh // tell the revision up to which everything has been answered
+	callFresh // get the confirmed revision, for a linearizable read
 )
 
-// call is one request. A and B are numbers: a lease and its time, or a revision.
+// call is one forwarded request. A and B are its numeric arguments: a lease ID and its TTL, or a
+// revision.
 type call struct {
 	Kind callKind
-	// Term is the one in which it is made. In another it is refused: over a link that is
-	// mended it may come long after whoever made it was told that nobody knows what came of
-	// it, and has written something else.
+	// Term is the term in which the call was made. The call is refused in any other term: after a
+	// link recovers, it could arrive long after its client was told that the outcome is unknown and
+	// has written something else.
 	Term term.ID
-	Hops uint64 // how often it has been passed on
+	Hops uint64 // how often it has been forwarded
 	Txn  store.Txn
 	A, B int64
 }
 
-// result is what came of it.
+// result is the response to a call.
 type result struct {
-	Revision int64 // up to which the follower has to have come before its client is answered
+	Revision int64 // the follower must reach this revision before it answers its client
 	Txn      store.TxnResult
 	A, B     int64
 	Err      error
@@ -92,10 +93,10 @@ func (w *writer) ops(ops []store.Op) {
 	}
 }
 
-// kind takes what tells calls or operations apart.
+// kind reads the kind of a call or an operation.
 func (r *reader) kind() byte { return byte(min(r.Uint(), math.MaxUint8)) } //nolint:gosec // bounded
 
-// optional returns nil for an empty value, as the store has it where a key is absent.
+// optional reads bytes and returns nil if they are empty. The store uses nil for an absent key.
 func (r *reader) optional() []byte {
 	if v := r.Bytes(); len(v) > 0 {
 		return v
@@ -136,8 +137,8 @@ func (r *reader) ops() (ops []store.Op) {
 	return ops
 }
 
-// sentinels are the errors that callers tell apart, by their place on the wire. New
-// ones come at the end.
+// sentinels lists the errors that callers test for. The index is the code on the wire, so add new
+// errors at the end.
 var sentinels = []error{
 	nil, store.ErrCompacted, store.ErrFutureRevision, store.ErrLeaseNotFound, store.ErrLeaseExists, store.ErrKeyNotFound,
 	store.ErrTooLarge, store.ErrNoSpace, store.ErrClock, store.ErrDuplicateKey, store.ErrUnknownOutcome, store.ErrNoLeader,
@@ -145,7 +146,7 @@ var sentinels = []error{
 
 func (r *result) append(b []byte) []byte {
 	w := appendTo(b)
-	code := uint64(len(sentinels)) // another error
+	code := uint64(len(sentinels)) // any other error
 	for i, sentinel := range sentinels {
 		if r.Err == nil && sentinel == nil || sentinel != nil && errors.Is(r.Err, sentinel) {
 			code = uint64(i)
@@ -220,7 +221,7 @@ func decodeResult(b []byte) (*result, error) {
 	return m, r.End()
 }
 
-// remoteError is one of the sentinels in the leader's words.
+// remoteError is a sentinel error with the message text from the leader.
 type remoteError struct {
 	text string
 	is   error
@@ -229,19 +230,19 @@ type remoteError struct {
 func (e *remoteError) Error() string { return e.text }
 func (e *remoteError) Unwrap() error { return e.is }
 
-// doIn does what another member asks for, if both are in the same term.
-func (h *History) doIn(ctx context.Context, c *call) *result {
-	if at := h.place(); at.term != c.Term {
-		return &result{Err: fmt.Errorf("%w: the call is of term %s, not %s", store.ErrNoLeader, c.Term, at.term)}
+// executeInTerm executes a call from another member if both are in the same term.
+func (h *History) executeInTerm(ctx context.Context, c *call) *result {
+	if at := h.route(); at.term != c.Term {
+		return &result{Err: fmt.Errorf("%w: the call belongs to term %s, not %s", store.ErrNoLeader, c.Term, at.term)}
 	}
-	return h.do(ctx, c)
+	return h.execute(ctx, c)
 }
 
-// do does what a call asks for on this node's replica, or passes it on.
-func (h *History) do(ctx context.Context, c *call) *result {
+// execute executes a call on the local replica. On a follower, it forwards the call.
+func (h *History) execute(ctx context.Context, c *call) *result {
 	r := &result{}
-	if c.Hops > mostHops {
-		r.Err = fmt.Errorf("%w: the call has been passed on %d times", store.ErrNoLeader, c.Hops)
+	if c.Hops > maxHops {
+		r.Err = fmt.Errorf("%w: the call was forwarded %d times", store.ErrNoLeader, c.Hops)
 		return r
 	}
 	here := h.cfg.Store.Here()
@@ -271,9 +272,9 @@ func (h *History) do(ctx context.Context, c *call) *result {
 	return r
 }
 
-// relay passes on what another member has to do.
+// relay forwards a call from another follower to this node's upstream.
 func (h *History) relay(ctx context.Context, c *call) *result {
-	at := h.place()
+	at := h.route()
 	if at.here || at.upstream == "" {
 		return &result{Err: store.ErrNoLeader}
 	}

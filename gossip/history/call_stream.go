@@ -17,10 +17,10 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// callsAtOnce bounds the calls of one follower that are under way.
-const callsAtOnce = 4096
+// maxConcurrentCalls limits the calls of one follower that are in progress.
+const maxConcurrentCalls = 4096
 
-// numbered is a message with the number of its call before it.
+// numbered is a message prefixed with the ID of its call.
 type numbered struct {
 	id uint64
 	encoder
@@ -30,17 +30,17 @@ func (m numbered) append(b []byte) []byte {
 	return m.encoder.append(binary.BigEndian.AppendUint64(b, m.id))
 }
 
-func cutNumber(b []byte) (uint64, []byte, error) {
+func splitCallID(b []byte) (uint64, []byte, error) {
 	if len(b) < 8 {
-		return 0, nil, fmt.Errorf("%w: a call without a number", wire.ErrMalformed)
+		return 0, nil, fmt.Errorf("%w: call without an ID", wire.ErrMalformed)
 	}
 	return binary.BigEndian.Uint64(b), b[8:], nil
 }
 
-// errStopped: this node stops, and has read no further calls.
-var errStopped = errors.New("the member stops")
+// errStopped means that this node is shutting down and reads no more calls.
+var errStopped = errors.New("the member is shutting down")
 
-// answerCalls does what a follower asks for.
+// answerCalls executes the calls that a follower sends on a stream.
 func (h *History) answerCalls(ctx context.Context, conn net.Conn, in *bufio.Reader) error {
 	if !h.beginServing() {
 		return errStopped
@@ -60,16 +60,16 @@ func (h *History) answerCalls(ctx context.Context, conn net.Conn, in *bufio.Read
 		}
 	})
 	g.Go(func() error {
-		var under sync.WaitGroup
-		defer under.Wait()
+		var running sync.WaitGroup
+		defer running.Wait()
 		calls, end := context.WithCancel(ctx)
 		defer end()
-		slots := make(chan struct{}, callsAtOnce)
+		slots := make(chan struct{}, maxConcurrentCalls)
 		for {
 			k, body, err := wire.Read(in, wire.MaxMessage)
-			if errors.Is(err, os.ErrDeadlineExceeded) { // this node stops
-				end() // what is not confirmed by now may never be
-				under.Wait()
+			if errors.Is(err, os.ErrDeadlineExceeded) { // this node is shutting down
+				end() // writes that are not confirmed yet may never be
+				running.Wait()
 				return errors.Join(errStopped, out.send(ctx, msgRefuse, &refusal{Text: errStopped.Error()}), out.flush())
 			}
 			if err != nil {
@@ -78,7 +78,7 @@ func (h *History) answerCalls(ctx context.Context, conn net.Conn, in *bufio.Read
 			if k != msgCall {
 				return fmt.Errorf("%w: message %d instead of a call", wire.ErrMalformed, k)
 			}
-			id, body, err := cutNumber(body)
+			id, body, err := splitCallID(body)
 			if err != nil {
 				return err
 			}
@@ -87,23 +87,23 @@ func (h *History) answerCalls(ctx context.Context, conn net.Conn, in *bufio.Read
 				return err
 			}
 			slots <- struct{}{}
-			under.Go(func() {
+			running.Go(func() {
 				defer func() { <-slots }()
-				r := h.doIn(calls, c)
+				r := h.executeInTerm(calls, c)
 				if errors.Is(r.Err, context.Canceled) {
 					r.Err = store.ErrUnknownOutcome
 				}
-				_ = out.send(ctx, msgResult, numbered{id, r}) // it fails with the stream
+				_ = out.send(ctx, msgResult, numbered{id, r}) // an error also ends the stream
 			})
 		}
 	})
 	return g.Wait()
 }
 
-// caller passes calls on to whom this node copies from, over one stream.
+// caller forwards calls to this node's upstream over one stream.
 type caller struct {
 	history *History
-	opening chan struct{} // held while a stream is opened
+	opening chan struct{} // lock held while a stream is being opened
 
 	mu     sync.Mutex
 	stream *callStream
@@ -115,16 +115,16 @@ type callStream struct {
 	to   string
 	conn net.Conn
 	out  *outbox
-	done chan struct{} // closed when it is over
+	done chan struct{} // closed when the stream has ended
 
 	mu      sync.Mutex
 	next    uint64
 	pending map[uint64]chan *result
-	refused bool // what is not answered was not done
+	refused bool // the unanswered calls were not executed
 }
 
-// call passes a call on. It fails with store.ErrNoLeader when the call was not made, and
-// with store.ErrUnknownOutcome when nobody knows what came of it.
+// call forwards a call. It returns store.ErrNoLeader if the call was not executed, and
+// store.ErrUnknownOutcome if it may have been.
 func (c *caller) call(ctx context.Context, to string, m *call) (*result, error) {
 	s, err := c.open(ctx, to)
 	if err != nil {
@@ -155,7 +155,7 @@ func (c *caller) call(ctx context.Context, to string, m *call) (*result, error) 
 	}
 }
 
-// open returns the stream to a member, a new one if need be.
+// open returns the stream to a member and opens it if necessary.
 func (c *caller) open(ctx context.Context, to string) (*callStream, error) {
 	if s, err := c.current(to); s != nil || err != nil {
 		return s, err
@@ -171,12 +171,12 @@ func (c *caller) open(ctx context.Context, to string) (*callStream, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*c.history.cfg.Lease)
 	defer cancel()
-	go c.history.whileFollowing(ctx, to, cancel)
+	go c.history.onUpstreamChange(ctx, to, cancel)
 	conn, err := c.history.cfg.Dial(ctx, to)
 	if err != nil {
 		return nil, err
 	}
-	if err := write(conn, msgCalls, nothing{}); err != nil {
+	if err := write(conn, msgCalls, emptyBody{}); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	s := &callStream{to: to, conn: conn, out: newOutbox(conn), done: make(chan struct{}), pending: make(map[uint64]chan *result)}
@@ -190,17 +190,16 @@ func (c *caller) open(ctx context.Context, to string) (*callStream, error) {
 	}
 	c.stream = s
 	go s.run()
-	if c.history.place().upstream != to { // follow has looked already
+	if c.history.route().upstream != to { // the upstream changed, and closeOnNewLeader missed this stream
 		return nil, errors.Join(store.ErrNoLeader, conn.Close())
 	}
 	return s, nil
 }
 
-// whileFollowing calls end when this node copies from another member than said, unless ctx
-// ends before.
-func (h *History) whileFollowing(ctx context.Context, member string, end func()) {
+// onUpstreamChange calls end as soon as member is not this node's upstream, unless ctx ends first.
+func (h *History) onUpstreamChange(ctx context.Context, member string, end func()) {
 	for {
-		at := h.place()
+		at := h.route()
 		if at.upstream != member {
 			end()
 			return
@@ -213,7 +212,7 @@ func (h *History) whileFollowing(ctx context.Context, member string, end func())
 	}
 }
 
-// current returns the stream to a member, nil when another is needed.
+// current returns the open stream to a member, or nil if a new one is needed.
 func (c *caller) current(to string) (*callStream, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -230,7 +229,7 @@ func (c *caller) current(to string) (*callStream, error) {
 	return nil, nil
 }
 
-// close ends the stream: nobody answers what is under way on it any more.
+// close closes the stream. Calls in progress get no response.
 func (c *caller) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -241,11 +240,11 @@ func (c *caller) close() {
 	}
 }
 
-// follow ends the stream when this node has another leader: the last one may never
-// answer, and those who wait are to know.
-func (c *caller) follow(ctx context.Context) {
+// closeOnNewLeader closes the stream when the upstream changes. The previous leader may never
+// answer, and the waiting callers must find out.
+func (c *caller) closeOnNewLeader(ctx context.Context) {
 	for {
-		at := c.history.place()
+		at := c.history.route()
 		c.mu.Lock()
 		if c.stream != nil && (at.here || at.upstream != "" && c.stream.to != at.upstream) {
 			_ = c.stream.conn.Close()
@@ -259,7 +258,7 @@ func (c *caller) follow(ctx context.Context) {
 	}
 }
 
-// ended says what became of a call that was not answered before the stream ended.
+// ended returns the error for a call that had no response when the stream ended.
 func (s *callStream) ended() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -297,7 +296,7 @@ func (s *callStream) run() {
 			if k != msgResult {
 				return fmt.Errorf("%w: message %d instead of a result", wire.ErrMalformed, k)
 			}
-			id, body, err := cutNumber(body)
+			id, body, err := splitCallID(body)
 			if err != nil {
 				return err
 			}
@@ -313,5 +312,5 @@ func (s *callStream) run() {
 			}
 		}
 	})
-	_ = g.Wait() // those who wait are told by done
+	_ = g.Wait() // waiting callers are notified through done
 }

@@ -12,11 +12,11 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// errBusy: the disk has not taken the last promise yet.
-var errBusy = errors.New("another promise is on its way to the disk")
+// errBusy means that the previous promise is not on disk yet.
+var errBusy = errors.New("another promise is being written to disk")
 
-// promise answers a candidate. It fails while another promise is being written: the
-// candidate gets no answer then, as from one that does not live.
+// promise answers a candidate. It fails while another promise is being written. The candidate then
+// gets no answer, as if this node were down.
 func (h *History) promise(ctx context.Context, m promise) (*status, error) {
 	self := h.self()
 	h.mu.Lock()
@@ -26,22 +26,22 @@ func (h *History) promise(ctx context.Context, m promise) (*status, error) {
 	}
 	me := term.Member{
 		Self: self.Number, Promised: h.cfg.Store.Promised(), Role: h.role,
-		LeaderGone: h.free || time.Since(h.answered) > h.cfg.Lease+h.cfg.Lease/10,
+		LeaderGone: h.leaderResigned || time.Since(h.answered) > h.cfg.Lease+h.cfg.Lease/10,
 	}
 	ok := h.solo || me.Promises(m.ID, m.age().before(self.age()))
 	if ok {
-		h.promising = m.ID // nobody else is promised anything meanwhile
+		h.promising = m.ID // blocks other promises until this one is on disk
 	}
 	h.mu.Unlock()
 	if ok {
 		err := h.cfg.Store.Promise(ctx, m.ID)
 		if err != nil {
-			h.cfg.Log.Debug("term is not promised", "term", m.ID.String(), "err", err)
+			h.cfg.Log.Debug("failed to store the promise for a term", "term", m.ID.String(), "err", err)
 		}
 		ok = err == nil
 		h.mu.Lock()
 		h.promising = term.ID{}
-		h.answered, h.free = time.Now(), false // as good as an answer to its pulse
+		h.answered, h.leaderResigned = time.Now(), false // a promise starts a lease, like an answered heartbeat
 		h.mu.Unlock()
 	}
 	s := h.status()
@@ -49,7 +49,8 @@ func (h *History) promise(ctx context.Context, m promise) (*status, error) {
 	return s, nil
 }
 
-// campaign has this node lead, with those of the voters that promise to follow it.
+// campaign tries to make this node the leader of a new term with the voters that promise to follow
+// it.
 func (h *History) campaign(ctx context.Context, voters []Member) error {
 	self := h.self()
 	h.mu.Lock()
@@ -58,7 +59,7 @@ func (h *History) campaign(ctx context.Context, voters []Member) error {
 		h.role = term.Candidate
 	}
 	h.mu.Unlock()
-	err := h.stand(ctx, self, voters)
+	err := h.runElection(ctx, self, voters)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if err != nil && !leads && h.role == term.Candidate {
@@ -67,10 +68,10 @@ func (h *History) campaign(ctx context.Context, voters []Member) error {
 	return err
 }
 
-// errRefused: a member follows a later term, or a leader that lives.
+// errRefused means that a member follows a later term or a live leader.
 var errRefused = errors.New("refused by a member")
 
-func (h *History) stand(ctx context.Context, self Member, voters []Member) error {
+func (h *History) runElection(ctx context.Context, self Member, voters []Member) error {
 	h.mu.Lock()
 	later := term.Peer{Promised: h.later}
 	h.mu.Unlock()
@@ -85,13 +86,13 @@ func (h *History) stand(ctx context.Context, self Member, voters []Member) error
 			me.Members = append(me.Members, s.Number)
 		}
 	}
-	if len(answers) < len(voters) && h.early(voters, answers) {
-		return fmt.Errorf("%w: not everybody answers yet", errRefused) // one whose disk hangs is left out in the end
+	if len(answers) < len(voters) && h.tooEarly(voters, answers) {
+		return fmt.Errorf("%w: some members have not answered yet", errRefused) // a member with a hung disk is left out eventually
 	}
 	me.Promised = id
 	if me.Begins(peers) {
 		h.mu.Lock()
-		h.later = me.Next(peers) // the next try is for a term after that
+		h.later = me.Next(peers) // the next attempt uses a later term
 		h.mu.Unlock()
 		return errRefused
 	}
@@ -107,21 +108,21 @@ func (h *History) stand(ctx context.Context, self Member, voters []Member) error
 	if err := h.cfg.Store.Promise(ctx, id); err != nil {
 		return err
 	}
-	if err := h.takeLongest(ctx, answers); err != nil {
+	if err := h.catchUp(ctx, answers); err != nil {
 		return err
 	}
 	at := h.cfg.Store.Position()
-	if last := at.Terms.Last(); last.Compare(id) > 0 { // of a history that was taken over
+	if last := at.Terms.Last(); last.Compare(id) > 0 { // from a history that catchUp adopted
 		h.mu.Lock()
 		h.later = last
 		h.mu.Unlock()
 		return errRefused
 	}
 	after := at.Revision
-	members := h.attached(answers)
+	members := h.eligibleMembers(answers)
 	for _, s := range answers {
 		after = max(after, s.At.Revision)
-		if s.At.Memory || !at.Memory { // else its readers have seen nothing since it started
+		if s.At.Memory || !at.Memory { // otherwise its readers have seen nothing since it started
 			after = max(after, s.Shown)
 		}
 		fork, ok := term.Fork(at.Terms, at.Revision, s.At.Terms, s.At.Revision)
@@ -134,10 +135,10 @@ func (h *History) stand(ctx context.Context, self Member, voters []Member) error
 		return err
 	}
 	h.setRole(func() {
-		if h.runLocked(time.Now()); asked.Before(h.woke) {
-			asked = h.woke.Add(-h.cfg.Lease) // they answered before this node stood still
+		if h.detectPauseLocked(time.Now()); asked.Before(h.resumed) {
+			asked = h.resumed.Add(-h.cfg.Lease) // they answered before this node was paused
 		}
-		h.role, h.solo, h.free = term.Leader, false, false
+		h.role, h.solo, h.leaderResigned = term.Leader, false, false
 		h.term, h.opened, h.leader, h.upstream, h.members = id, opened, self.Name, "", members
 		for name, f := range h.followers {
 			if !members[name] && !f.open {
@@ -157,35 +158,35 @@ func (h *History) stand(ctx context.Context, self Member, voters []Member) error
 	return nil
 }
 
-// early reports whether it is too early for a term without the voters that have not answered.
-// A leader goes on without some of them at once, but not alone.
-func (h *History) early(voters []Member, answers []*status) bool {
+// tooEarly reports whether to keep waiting for the voters that have not answered. A leader
+// continues without some voters immediately, but waits before it continues alone.
+func (h *History) tooEarly(voters []Member, answers []*status) bool {
 	h.mu.Lock()
-	leads, alone, waited := h.role == term.Leader, h.aloneLocked(), time.Since(h.since)
+	leads, alone, waited := h.role == term.Leader, h.leaderlessLocked(), time.Since(h.since)
 	h.mu.Unlock()
 	if leads {
 		return len(answers) == 0 && slices.ContainsFunc(voters, func(m Member) bool { return !h.stuck(m) })
 	}
-	return alone < silentFor*h.cfg.Lease && waited < 2*silentFor*h.cfg.Lease
+	return alone < silentLeases*h.cfg.Lease && waited < 2*silentLeases*h.cfg.Lease
 }
 
-// attached returns those that can be members of the next term. A leader leaves out who
-// promises and has not copied from it for long.
-func (h *History) attached(answers []*status) map[string]bool {
+// eligibleMembers returns the members that can be in the next term. A leader leaves out a member
+// that promises but has not replicated from it for a long time.
+func (h *History) eligibleMembers(answers []*status) map[string]bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	members := make(map[string]bool, len(answers))
 	for _, s := range answers {
-		if f := h.followers[s.Name]; h.role != term.Leader || f != nil && !f.stuck(silentFor*h.cfg.Lease) {
+		if f := h.followers[s.Name]; h.role != term.Leader || f != nil && !f.stuck(silentLeases*h.cfg.Lease) {
 			members[s.Name] = true
 		}
 	}
 	return members
 }
 
-// takeLongest takes over what a member has more of the same history: the last leader
-// may have told its writer that it is safe there.
-func (h *History) takeLongest(ctx context.Context, answers []*status) error {
+// catchUp copies entries from the member that is furthest ahead in the same history. The previous
+// leader may have confirmed a write because that member had it.
+func (h *History) catchUp(ctx context.Context, answers []*status) error {
 	for range len(answers) {
 		at := h.cfg.Store.Position()
 		var best *status
@@ -202,14 +203,14 @@ func (h *History) takeLongest(ctx context.Context, answers []*status) error {
 		}
 		err := h.copyFrom(ctx, best.Name, best.At.Revision)
 		if !errors.Is(err, errReached) {
-			return fmt.Errorf("take over the history of %s: %w", best.Name, err)
+			return fmt.Errorf("catch up with %s: %w", best.Name, err)
 		}
 	}
 	return nil
 }
 
-// continues reports whether the history at b goes on from the one at a: it has all of
-// it, or all but what a leader wrote after the next term had taken over.
+// continues reports whether the history at b extends the one at a. That is, b has all of a, or
+// lacks only entries that a leader wrote after its term had been replaced.
 func continues(a, b store.Position) bool {
 	if len(a.Terms) == 0 || len(b.Terms) == 0 {
 		return false

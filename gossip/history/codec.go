@@ -13,32 +13,32 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// encoder is what goes into a message.
+// encoder is the body of a message.
 type encoder interface{ append(b []byte) []byte }
 
-// nothing is the body of a message without one.
-type nothing struct{}
+// emptyBody is the body of a message that has no content.
+type emptyBody struct{}
 
-func (nothing) append(b []byte) []byte { return b }
+func (emptyBody) append(b []byte) []byte { return b }
 
 // write writes one message.
 func write(conn net.Conn, k wire.Kind, m encoder) error {
-	out := wire.Conn{Conn: conn, Stuck: sendWithin}
+	out := wire.Conn{Conn: conn, Stuck: sendTimeout}
 	if _, err := out.Write(wire.End(m.append(wire.Begin(nil, k)), 0)); err != nil {
 		return fmt.Errorf("send: %w", err)
 	}
 	return nil
 }
 
-// sendWithin is how long another member may take nothing of what is sent.
-const sendWithin = 15 * time.Second
+// sendTimeout is how long a write to another member may make no progress.
+const sendTimeout = 15 * time.Second
 
-// writer appends what the messages of a shared history are made of.
+// writer encodes the types that this package's messages contain.
 type writer struct{ wire.Writer }
 
 func appendTo(b []byte) writer { return writer{wire.Writer{B: b}} }
 
-// reader takes that off the front of a message.
+// reader decodes the output of writer.
 type reader struct{ wire.Reader }
 
 func readFrom(b []byte) reader { return reader{wire.Reader{B: b}} }
@@ -52,7 +52,7 @@ func (r *reader) term() term.ID {
 	id := term.ID{Number: r.Uint()}
 	n := r.Uint()
 	if n > math.MaxUint16 {
-		r.Fail("a node number")
+		r.Fail("invalid node number")
 	}
 	id.Leader = crdt.NodeNumber(n) //nolint:gosec // checked
 	return id
@@ -103,7 +103,7 @@ func (w *writer) segment(s *store.Segment) {
 	}
 	w.Uint(uint64(len(s.Records)))
 	for _, r := range s.Records {
-		// The length comes first, in as many bytes as it may need.
+		// Reserve four bytes for the length, which comes first.
 		at := len(w.B)
 		w.B = crdt.AppendRecord(append(w.B, 0, 0, 0, 0), r)
 		binary.BigEndian.PutUint32(w.B[at:], uint32(len(w.B)-at-4)) //nolint:gosec // bounded by the store

@@ -47,7 +47,7 @@ func someSegment() *store.Segment {
 	}
 }
 
-func TestMessagesComeBack(t *testing.T) {
+func TestMessagesRoundTrip(t *testing.T) {
 	check := func(name string, want any, decode func() (any, error)) {
 		t.Helper()
 		got, err := decode()
@@ -85,12 +85,12 @@ func TestErrorsKeepTheirKind(t *testing.T) {
 	}
 }
 
-// FuzzMessages: whatever a member sends is a message or an error.
+// FuzzMessages checks that any input decodes to a message or an error.
 func FuzzMessages(f *testing.F) {
 	for k, m := range map[wire.Kind]encoder{
 		msgAnswer: &status{At: somePosition()}, msgPromise: &promise{}, msgCopy: &copyRequest{At: somePosition()},
 		msgStart: &startMessage{Start: store.Start{Terms: somePosition().Terms}}, msgSegment: segmentMessage{someSegment()},
-		msgPulse: &pulse{}, msgAck: &ack{}, msgRefuse: &refusal{Text: "no"}, msgCall: someCall(), msgResult: someResult(),
+		msgHeartbeat: &heartbeat{}, msgAck: &ack{}, msgRefuse: &refusal{Text: "no"}, msgCall: someCall(), msgResult: someResult(),
 	} {
 		f.Add(wire.End(m.append(wire.Begin(nil, k)), 0))
 	}
@@ -111,8 +111,8 @@ func FuzzMessages(f *testing.F) {
 		case msgSegment:
 			r := readFrom(body)
 			r.segment()
-		case msgPulse:
-			_, _ = decodePulse(body)
+		case msgHeartbeat:
+			_, _ = decodeHeartbeat(body)
 		case msgAck:
 			_, _ = decodeAck(body)
 		case msgRefuse:

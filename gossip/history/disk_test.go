@@ -13,7 +13,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// disk is a node's file system, which may be full, or not answer while it is locked.
+// disk is a node's file system. It can be full, and it hangs while it is locked.
 type disk struct {
 	vfs.FS
 	hangs sync.RWMutex
@@ -70,7 +70,7 @@ func onDisks(t *testing.T, nodes int) (leader, other *node) {
 		n.disk = &disk{FS: n.fs}
 	}
 	c.start()
-	c.awaitOne("one part")
+	c.awaitUnited("one part")
 	for _, n := range c.nodes {
 		if n.name == n.h.status().Leader {
 			leader = n
@@ -81,7 +81,7 @@ func onDisks(t *testing.T, nodes int) (leader, other *node) {
 	return leader, other
 }
 
-// TestLeadersDiskIsFull: another member leads, so that all can write.
+// TestLeadersDiskIsFull checks that another member becomes leader, so that all can write.
 func TestLeadersDiskIsFull(t *testing.T) {
 	leader, other := onDisks(t, 3)
 	leader.disk.full.Store(true)
@@ -91,10 +91,10 @@ func TestLeadersDiskIsFull(t *testing.T) {
 	})
 	t.Logf("written after %v", took)
 	leader.disk.full.Store(false)
-	eventually(t, "all are members again", func() bool { return leader.c.one(leader.c.nodes...) })
+	eventually(t, "all are members again", func() bool { return leader.c.united(leader.c.nodes...) })
 }
 
-// TestLeadersDiskHangs: its writers are told, and another member leads.
+// TestLeadersDiskHangs checks that the leader's writers get an error and another member leads.
 func TestLeadersDiskHangs(t *testing.T) {
 	leader, other := onDisks(t, 3)
 	leader.disk.hangs.Lock()
@@ -109,14 +109,14 @@ func TestLeadersDiskHangs(t *testing.T) {
 		t.Errorf("the next write: %v", err)
 	}
 	mended()
-	eventually(t, "all are members again", func() bool { return leader.c.one(leader.c.nodes...) })
+	eventually(t, "all are members again", func() bool { return leader.c.united(leader.c.nodes...) })
 	if got := leader.get("/k"); got != "2" {
 		t.Errorf("the one whose disk hung reads %s", got)
 	}
 }
 
-// TestFollowersDiskHangs: the only other member answers and has nothing on disk. The leader
-// goes on without it.
+// TestFollowersDiskHangs checks that the leader continues alone if the only other member answers
+// but writes nothing to disk.
 func TestFollowersDiskHangs(t *testing.T) {
 	leader, other := onDisks(t, 2)
 	other.disk.hangs.Lock()
@@ -128,5 +128,5 @@ func TestFollowersDiskHangs(t *testing.T) {
 		t.Errorf("a write: %v", err)
 	}
 	mended()
-	eventually(t, "all are members again", func() bool { return leader.c.one(leader.c.nodes...) })
+	eventually(t, "all are members again", func() bool { return leader.c.united(leader.c.nodes...) })
 }

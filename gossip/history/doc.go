@@ -1,35 +1,37 @@
-// Package history keeps the members of a connected part of the cluster on one
-// history: one of them, the leader, executes all writes and numbers them, the others
-// copy what it did.
+// Package history keeps all members that can reach each other on one shared history. The leader
+// executes all writes and assigns their revisions. The followers replicate its log.
 //
 // # Data flow
 //
-// Package term has the rules, package store the histories; this one has the
-// conversations. A member asks others who they are (status). A candidate asks for
-// their promise to follow no earlier term. A follower opens a stream to its leader,
-// on which the leader sends what it lacks (copy) and, every [Config.Pulse], up to
-// where everything is confirmed; the follower says what it has on disk. A second
-// stream carries the writes of the follower's clients and its questions what is
-// confirmed, for reads (calls).
+// Package term has the election rules and package store keeps the log. This package implements the
+// network protocol, which has three kinds of streams:
 //
-// A write counts once another member of the term has it on disk and the leader has
-// heard of all members within [Config.Lease]. A member promises to follow another
-// only after it has not answered its leader for so long. So nobody else leads a
-// member of the term while its leader confirms writes.
+//   - Queries (query.go). A member asks others for their status. A candidate asks for their
+//     promise not to follow an earlier term.
+//   - Replication (replication_leader.go, replication_follower.go). The leader sends the entries
+//     that a follower lacks and, at least every [Config.Pulse], a heartbeat with the confirmed
+//     revision. The follower acknowledges the entries on its disk.
+//   - Calls (call.go, call_stream.go). A follower forwards its clients' writes, and asks for the
+//     confirmed revision before a linearizable read.
 //
-// Who is no member of the term gets the copy as well, and becomes one, by a new term,
-// when it has caught up. Who does not reach the leader copies from another follower
-// and passes its writes on through it.
+// A write is confirmed once another member of the term has it on disk and the leader has heard from
+// all members within [Config.Lease]. A member promises to follow a new leader only after it has not
+// answered the old one for that long. So no member of the term follows another leader while the
+// term's leader confirms writes.
 //
-// # Parts that meet
+// A node that is not a member of the term also replicates the log. When it has caught up, the
+// leader starts a new term that includes it. A node that cannot reach the leader replicates from
+// another follower and forwards its writes through it.
 //
-// The leader that has run for longer keeps its history. It takes over what the other
-// part has through the exchange of package gossip, which merges; when it includes
-// all, the other leader resigns and its members take over the older one's history. A
-// leader whose own term was taken over while it was silent gives way, whatever its age.
+// # When a partition heals
+//
+// The leader that has run longer keeps its history. It merges the other side's changes through
+// package exchange. When it has them, the other leader resigns, and that side's members adopt the
+// older leader's history. A leader whose term was replaced while it was unreachable always resigns,
+// whatever its age.
 //
 // # Goroutines
 //
-// [History.Run] has one that decides what to do next, and those of streams.
-// [History.Serve] is called with each stream of another member.
+// [History.Run] runs the loop that decides the next step (step.go) and the goroutines of outgoing
+// streams. The caller runs [History.Serve] for each incoming stream.
 package history

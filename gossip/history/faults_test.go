@@ -14,13 +14,13 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// TestWithoutTheLeadersLink: who does not reach the leader writes and reads through
-// another member.
+// TestWithoutTheLeadersLink checks that a member that cannot reach the leader writes and reads
+// through another member.
 func TestWithoutTheLeadersLink(t *testing.T) {
 	c := newCluster(t, 3)
-	c.linked = true // the membership hears of a member through others
+	c.linked = true // the membership learns of a member through others
 	c.start()
-	eventually(t, "one part", func() bool { return c.one(c.nodes...) })
+	eventually(t, "one part", func() bool { return c.united(c.nodes...) })
 	leader := c.find(c.nodes[0].h.status().Leader)
 	apart := c.nodes[2]
 	if apart == leader {
@@ -43,13 +43,13 @@ func TestWithoutTheLeadersLink(t *testing.T) {
 		}
 	}
 	c.net.set(leader.name, apart.name, false)
-	eventually(t, "all are members again", func() bool { return c.one(c.nodes...) && apart.h.status().Direct })
+	eventually(t, "all are members again", func() bool { return c.united(c.nodes...) && apart.h.status().Direct })
 	c.same(c.nodes...)
 }
 
-// TestFaults: members stop, start, lose links and are cut off at random while all
-// write. In the end each acknowledged write of a key of its own is there, and a
-// counter that is only incremented while there is one part has counted all.
+// TestFaults stops, starts, disconnects and partitions members at random while all of them write.
+// In the end, every acknowledged write of a unique key must exist. A counter that is incremented
+// only while there is no partition must have counted every increment.
 func TestFaults(t *testing.T) {
 	rounds := 3
 	if s := os.Getenv("MOOT_ROUNDS"); s != "" {
@@ -82,7 +82,7 @@ func (s *storm) run(rounds int) {
 	t, c := s.t, s.c
 	c.linked, s.acked = true, map[string]string{}
 	c.start()
-	eventually(t, "one part", func() bool { return c.one(c.nodes...) })
+	eventually(t, "one part", func() bool { return c.united(c.nodes...) })
 	ctx, stop := context.WithCancel(t.Context())
 	var writers sync.WaitGroup
 	for i := range c.nodes {
@@ -93,10 +93,10 @@ func (s *storm) run(rounds int) {
 		time.Sleep(time.Duration(100+s.rnd.IntN(1500)) * time.Millisecond) //nolint:forbidigo // how long a fault lasts
 		undo()
 		if s.rnd.IntN(2) == 0 {
-			c.awaitOne("one part again")
+			c.awaitUnited("one part again")
 		}
 	}
-	c.awaitOne("one part in the end")
+	c.awaitUnited("one part in the end")
 	stop()
 	writers.Wait()
 	c.nodes[0].get("/x")
@@ -131,7 +131,7 @@ func (s *storm) fault() (undo func()) {
 		victim = leader
 	}
 	switch n := s.rnd.IntN(4); {
-	case n == 0 && s.parts: // two parts
+	case n == 0 && s.parts: // two sides
 		side := c.nodes[:1+s.rnd.IntN(len(c.nodes)-1)]
 		s.t.Logf("%d of %d are cut off", len(side), len(c.nodes))
 		for _, a := range side {

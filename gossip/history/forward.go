@@ -10,30 +10,30 @@ import (
 )
 
 const (
-	leaderWithin = 10 * time.Second      // for there to be a leader
-	retryAfter   = 20 * time.Millisecond // where nothing was done
+	leaderTimeout = 10 * time.Second      // how long a call waits for a leader
+	retryAfter    = 20 * time.Millisecond // delay before retrying a call that was not executed
 )
 
-// leader is how this node's store reaches the one that takes writes.
+// leader implements [store.Leader]: it routes the store's writes to the current leader.
 type leader struct{ h *History }
 
 var _ store.Leader = leader{}
 
-// call has something done by whoever leads, once. While nobody does, it waits. It
-// returns when this node's readers see what was answered.
+// call executes c on the leader at most once. It waits if there is no leader. It returns when the
+// result is visible to this node's readers.
 func (l leader) call(ctx context.Context, c *call) (*result, error) {
 	h := l.h
-	waited := time.NewTimer(leaderWithin)
+	waited := time.NewTimer(leaderTimeout)
 	defer waited.Stop()
 	for {
-		at := h.place()
-		r, err := h.pass(ctx, at, c)
+		at := h.route()
+		r, err := h.dispatch(ctx, at, c)
 		if err == nil {
 			err = r.Err
 		}
 		if !errors.Is(err, store.ErrNoLeader) {
 			if r != nil && r.Revision > 0 && !at.here {
-				err = errors.Join(err, h.see(ctx, r.Revision))
+				err = errors.Join(err, h.awaitVisible(ctx, r.Revision))
 			}
 			return r, err
 		}
@@ -50,9 +50,9 @@ func (l leader) call(ctx context.Context, c *call) (*result, error) {
 	}
 }
 
-// see waits until this node's readers see what another member has answered. When a next
-// leader has taken over without it, nobody is to be told that it succeeded.
-func (h *History) see(ctx context.Context, revision int64) error {
+// awaitVisible waits until a revision that another member returned is visible here. If a new leader
+// has taken over without that revision, it returns store.ErrUnknownOutcome.
+func (h *History) awaitVisible(ctx context.Context, revision int64) error {
 	if err := h.cfg.Store.Await(ctx, revision); err != nil {
 		return err
 	}
@@ -62,10 +62,10 @@ func (h *History) see(ctx context.Context, revision int64) error {
 	return nil
 }
 
-// pass has a call done here, or by whom this node copies from.
-func (h *History) pass(ctx context.Context, at place, c *call) (*result, error) {
+// dispatch executes a call here, or forwards it to the upstream.
+func (h *History) dispatch(ctx context.Context, at route, c *call) (*result, error) {
 	if at.here {
-		return h.do(ctx, c), nil
+		return h.execute(ctx, c), nil
 	}
 	if at.upstream == "" {
 		return nil, store.ErrNoLeader
@@ -108,21 +108,22 @@ func (l leader) Compact(ctx context.Context, revision int64) error {
 	return err
 }
 
-// Leased reports whether all members of this node's term have been heard of within their
-// lease. What a leader writes after that could undo what another has answered.
+// Leased reports whether the leader's lease is valid. A write after it has expired could undo a
+// write that another leader has confirmed.
 func (l leader) Leased() bool {
 	l.h.mu.Lock()
 	defer l.h.mu.Unlock()
 	return l.h.solo || l.h.leaseLocked(time.Now())
 }
 
-// questionsAtOnce bounds the questions under way: more than one, lest each wait for
-// the round trip of the one before.
-const questionsAtOnce = 4
+// maxConcurrentFresh limits concurrent requests for the confirmed revision. It is above 1 so that a
+// request need not wait for the round trip of the previous one.
+const maxConcurrentFresh = 4
 
-// Fresh asks what is confirmed, once for all who wait.
+// Fresh waits until all confirmed writes are visible here. Concurrent callers share one request to
+// the leader.
 func (l leader) Fresh(ctx context.Context) error {
-	if l.h.place().here {
+	if l.h.route().here {
 		if _, err := l.h.confirmed(); err == nil {
 			return nil
 		}

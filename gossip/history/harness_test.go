@@ -19,8 +19,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// network connects the nodes of a test over loopback. A link that is cut delivers
-// nothing, as a cable that is pulled, and what was sent comes when it is mended.
+// network connects the nodes of a test over loopback. A broken link delivers nothing, like an
+// unplugged cable. The pending data arrives when the link is repaired.
 type network struct {
 	mu     sync.Mutex
 	cut    map[[2]string]bool
@@ -98,28 +98,28 @@ func (w *cable) Read(b []byte) (int, error) {
 
 // node is a member of a test.
 type node struct {
-	t      *testing.T
-	c      *cluster
-	name   string
-	number crdt.NodeNumber
-	fs     *vfs.MemFS
-	birth  crdt.Stamp
-	store  *store.Store
-	h      *History
-	listen net.Listener
-	cancel context.CancelFunc
-	done   sync.WaitGroup
-	up     bool
-	disk   *disk // nil for one that does not fail
+	t         *testing.T
+	c         *cluster
+	name      string
+	number    crdt.NodeNumber
+	fs        *vfs.MemFS
+	startTime crdt.Stamp
+	store     *store.Store
+	h         *History
+	listen    net.Listener
+	cancel    context.CancelFunc
+	done      sync.WaitGroup
+	up        bool
+	disk      *disk // nil for one that does not fail
 }
 
-// cluster is some nodes with a membership that is always right.
+// cluster is a set of nodes with a perfect failure detector.
 type cluster struct {
 	t     *testing.T
 	net   *network
 	mu    sync.Mutex
 	nodes []*node
-	// linked: a node holds a member alive that it reaches through another.
+	// linked makes a node consider a member alive if it reaches it through another.
 	linked bool
 }
 
@@ -167,13 +167,13 @@ func (c *cluster) find(name string) *node {
 	return nil
 }
 
-// members is what a node holds of the others.
+// members returns a node's view of the members.
 func (c *cluster) members(self *node) []Member {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var out []Member
 	for _, n := range c.nodes {
-		out = append(out, Member{Name: n.name, Number: n.number, Birth: n.birth, Alive: n.up && c.reaches(self, n), Self: n == self, Able: true})
+		out = append(out, Member{Name: n.name, Number: n.number, Birth: n.startTime, Alive: n.up && c.reaches(self, n), Self: n == self, Able: true})
 	}
 	return out
 }
@@ -198,13 +198,13 @@ func (n *node) start() {
 		n.t.Fatal(err)
 	}
 	n.c.mu.Lock()
-	n.birth, n.up = crdt.StampAt(time.Now()), true
+	n.startTime, n.up = crdt.StampAt(time.Now()), true
 	n.c.mu.Unlock()
 	n.h = New(Config{
 		Name: n.name, Store: n.store, Members: func() []Member { return n.c.members(n) }, Dial: n.dial, Log: log,
 		CountAsYoungest: func() {
 			n.c.mu.Lock()
-			n.birth = crdt.StampAt(time.Now())
+			n.startTime = crdt.StampAt(time.Now())
 			n.c.mu.Unlock()
 		},
 		Lease: 600 * time.Millisecond, Pulse: 100 * time.Millisecond,
@@ -287,7 +287,7 @@ func (n *node) accept(ctx context.Context) {
 	}
 }
 
-// merge takes over what others have, as package gossip does.
+// merge merges the other nodes' changes, as package gossip does.
 func (n *node) merge(ctx context.Context) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -325,7 +325,7 @@ func (n *node) mergeFrom(ctx context.Context, peer *node) {
 	}
 }
 
-// nextFrame gives up where there is nothing to send.
+// nextFrame returns the next frame, or times out if there is nothing to send.
 func nextFrame(ctx context.Context, tail *store.Tail) (store.Frame, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -376,8 +376,8 @@ func eventually(t *testing.T, what string, cond func() bool) time.Duration {
 	return time.Since(start)
 }
 
-// one reports whether the nodes that run are one part with everybody in its term.
-func (c *cluster) one(nodes ...*node) bool {
+// united reports whether the running nodes have one leader and are all members of its term.
+func (c *cluster) united(nodes ...*node) bool {
 	leader, members := "", 0
 	for _, n := range nodes {
 		s := n.h.status()
@@ -423,8 +423,8 @@ func (c *cluster) same(nodes ...*node) {
 	}
 }
 
-// awaitOne waits until all nodes are one part, and says what they are if not.
-func (c *cluster) awaitOne(what string) {
+// awaitUnited waits until all nodes are united. On a timeout it prints their state.
+func (c *cluster) awaitUnited(what string) {
 	c.t.Helper()
 	defer func() {
 		if !c.t.Failed() {
@@ -441,5 +441,5 @@ func (c *cluster) awaitOne(what string) {
 			n.h.mu.Unlock()
 		}
 	}()
-	eventually(c.t, what, func() bool { return c.one(c.nodes...) })
+	eventually(c.t, what, func() bool { return c.united(c.nodes...) })
 }

@@ -18,22 +18,22 @@ import (
 )
 
 const (
-	mostVoters = 7 // members of a term; all others are followers too, and are not waited for
-	mostHops   = 2 // that a call is passed on
-	askAtMost  = 8 // of the oldest members, when there is no leader
+	maxVoters  = 7 // members of a term; other nodes follow too, but the leader does not wait for them
+	maxHops    = 2 // how often a call may be forwarded
+	maxQueried = 8 // how many of the oldest members to query when there is no leader
 )
 
-// Member is a member of the cluster as the membership sees it.
+// Member is a member of the cluster, as reported by the membership protocol.
 type Member struct {
 	Name   string
 	Number crdt.NodeNumber
 	Birth  crdt.Stamp
 	Alive  bool
 	Self   bool
-	Able   bool // it knows of shared histories
+	Able   bool // its version supports the shared history
 }
 
-// Config is what a [History] needs to know.
+// Config configures a [History].
 type Config struct {
 	Name  string
 	Store *store.Store
@@ -41,91 +41,92 @@ type Config struct {
 	Members func() []Member
 	// Dial opens a stream to a member.
 	Dial func(ctx context.Context, name string) (net.Conn, error)
-	// CountAsYoungest has this node count as the youngest member from now on.
+	// CountAsYoungest makes this node the youngest member, so that it is the last choice for
+	// leader.
 	CountAsYoungest func()
 	Log             *slog.Logger
 
-	// Lease is for how long a leader may confirm writes without hearing from a member,
-	// and for how long that member promises nothing to others. Pulse is how often a
-	// leader speaks when nothing happens.
+	// Lease is how long a leader may confirm writes without hearing from a member, and how long
+	// that member makes no promise to other candidates. Pulse is the heartbeat interval of an idle
+	// leader.
 	Lease, Pulse time.Duration
 }
 
-// History is this node's part in the shared history.
+// History runs the shared-history protocol on this node.
 type History struct {
-	cfg     Config
-	look    wake.Signal // the loop should look again
-	started time.Time
-	closing chan struct{} // closed when this node stops
+	cfg      Config
+	wakeLoop wake.Signal // wakes the loop in Run
+	started  time.Time
+	closing  chan struct{} // closed at shutdown
 
-	lines lines
-	calls caller
-	fresh *gather.Calls // what is confirmed
+	queryConns queryConns
+	calls      caller
+	fresh      *gather.Calls // batches requests for the confirmed revision
 
-	serving sync.WaitGroup // calls of followers
+	serving sync.WaitGroup // incoming call streams
 
-	mu        sync.Mutex
-	role      term.Role
-	solo      bool    // part of no term: this node takes writes and numbers them itself
-	term      term.ID // that it leads or follows
-	opened    int64   // revision with which it opened its last term as a leader
-	leader    string  // of that, empty while there is none
-	upstream  string  // whom it copies from
-	last      string  // the last leader that it followed, or that it was
-	members   map[string]bool
-	followers map[string]*follower
-	since     time.Time     // of the role
-	ran       time.Time     // when this node was last known to run
-	woke      time.Time     // when it last went on after it had stood still
-	careful   time.Time     // until when it holds nobody dead after that
-	answered  time.Time     // when it last answered its leader
-	led       time.Time     // when another member last said that there is a leader
-	promising term.ID       // that is being promised
-	free      bool          // its leader has resigned
-	looked    time.Time     // when it last asked others who leads
-	yielding  time.Time     // since when it is to join another part
-	merging   bool          // members are there that know of no shared history
-	anew      bool          // the whole state is to be copied
-	differed  term.ID       // the last term in which this replica was not what its leader's was
-	later     term.ID       // newest term promised by a member that asked to follow this node
-	changed   chan struct{} // closed and replaced when any of this changes
+	mu             sync.Mutex
+	role           term.Role
+	solo           bool    // in no term: this node executes writes and assigns revisions itself
+	term           term.ID // the term that it leads or follows
+	opened         int64   // first revision of the last term that it led
+	leader         string  // leader of term; empty while there is none
+	upstream       string  // the member that it replicates from
+	lastLeader     string  // the previous leader, which may be this node
+	members        map[string]bool
+	followers      map[string]*follower
+	since          time.Time     // when the role last changed
+	ran            time.Time     // when this node was last known to be running
+	resumed        time.Time     // when it last resumed after a pause
+	graceUntil     time.Time     // after a pause, it treats no member as dead until this time
+	answered       time.Time     // when it last answered its leader
+	leaderReported time.Time     // when another member last reported a leader
+	promising      term.ID       // the promise that is being written to disk
+	leaderResigned bool          // its leader has resigned
+	lastPoll       time.Time     // when it last queried others for their leader
+	yielding       time.Time     // since when it has been waiting to join another side
+	merging        bool          // some live members do not support the shared history
+	needSnapshot   bool          // the next replication stream must start with a snapshot
+	differed       term.ID       // the last term in which this replica differed from its leader
+	later          term.ID       // newest term that a prospective follower has promised
+	changed        chan struct{} // closed and replaced when the role, leader or followers change
 }
 
-// New returns a history that does nothing before [History.Run].
+// New returns a History. Call [History.Run] to start it.
 func New(cfg Config) *History {
 	h := &History{
-		cfg: cfg, look: wake.New(), started: time.Now(), closing: make(chan struct{}),
+		cfg: cfg, wakeLoop: wake.New(), started: time.Now(), closing: make(chan struct{}),
 		followers: make(map[string]*follower), changed: make(chan struct{}),
 		solo: len(cfg.Store.Position().Terms) == 0,
 	}
-	h.lines.ctx, h.lines.cancel = context.WithCancel(context.Background())
-	h.lines.byName = make(map[string]*line)
+	h.queryConns.ctx, h.queryConns.cancel = context.WithCancel(context.Background())
+	h.queryConns.byName = make(map[string]*queryConn)
 	h.calls.history, h.calls.opening = h, make(chan struct{}, 1)
-	h.fresh = gather.New(leader{h}.fresh, questionsAtOnce, cfg.Lease)
+	h.fresh = gather.New(leader{h}.fresh, maxConcurrentFresh, cfg.Lease)
 	h.since, h.ran = h.started, h.started
 	if !h.solo {
 		cfg.Store.Resign()
 		if promised := cfg.Store.Promised(); !promised.IsZero() && promised.Leader != h.self().Number {
-			h.answered = h.started // it may have done so just before it stopped
+			h.answered = h.started // it may have answered just before it stopped
 		}
 	}
 	cfg.Store.SetLeader(leader{h})
 	return h
 }
 
-// Run takes part until ctx ends. The store runs for longer.
+// Run runs the protocol until ctx ends. The store must keep running until Run returns.
 func (h *History) Run(ctx context.Context) error {
 	var group sync.WaitGroup
 	defer group.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	group.Go(func() { h.fresh.Run(ctx) })
-	group.Go(func() { h.calls.follow(ctx) })
+	group.Go(func() { h.calls.closeOnNewLeader(ctx) })
 	group.Go(func() { h.watchPauses(ctx.Done()) })
-	defer h.lines.close()
+	defer h.queryConns.close()
 	defer h.resign(ctx)
 	h.mu.Lock()
-	h.ran = time.Now() // it may have waited for the membership
+	h.ran = time.Now() // waiting for the membership before Run is not a pause
 	h.mu.Unlock()
 	tick := time.NewTicker(h.cfg.Pulse / 4)
 	defer tick.Stop()
@@ -133,7 +134,7 @@ func (h *History) Run(ctx context.Context) error {
 		if !h.step(ctx) {
 			select {
 			case <-ctx.Done():
-			case <-h.look:
+			case <-h.wakeLoop:
 			case <-tick.C:
 			}
 		}
@@ -141,10 +142,10 @@ func (h *History) Run(ctx context.Context) error {
 	return nil
 }
 
-// Poke has the loop look at the members again.
-func (h *History) Poke() { h.look.Fire() }
+// Poke makes the loop check the members again.
+func (h *History) Poke() { h.wakeLoop.Fire() }
 
-// self returns this node as the membership has it.
+// self returns this node's entry in the member list.
 func (h *History) self() Member {
 	for _, m := range h.cfg.Members() {
 		if m.Self {
@@ -154,13 +155,14 @@ func (h *History) self() Member {
 	return Member{Name: h.cfg.Name, Self: true, Alive: true, Able: true}
 }
 
-// others returns the other members that are alive and can take part, the oldest
-// first, and whether some are alive that cannot. To a node that has just woken all are.
+// others returns the other live members that support the shared history, oldest first. It also
+// reports whether any live member does not support it. Just after a pause, all members count as
+// alive.
 func (h *History) others() (able []Member, older bool) {
-	waking := h.waking()
+	justResumed := h.justResumed()
 	for _, m := range h.cfg.Members() {
 		switch {
-		case m.Self || !m.Alive && !waking:
+		case m.Self || !m.Alive && !justResumed:
 		case m.Able:
 			able = append(able, m)
 		default:
@@ -171,38 +173,38 @@ func (h *History) others() (able []Member, older bool) {
 	return able, older
 }
 
-// changeLocked tells everyone who waits for the role to change.
+// changeLocked wakes everyone who waits for a change of the role.
 func (h *History) changeLocked() {
 	close(h.changed)
 	h.changed = make(chan struct{})
 	h.Poke()
 }
 
-// place is where the leader is, as this node knows it.
-type place struct {
-	here     bool   // this node takes writes
-	upstream string // to whom calls go, empty for nobody
+// route says where this node sends writes.
+type route struct {
+	here     bool   // this node executes writes
+	upstream string // the member that receives calls; empty if there is none
 	term     term.ID
 	changed  <-chan struct{}
 }
 
-func (h *History) place() place {
+func (h *History) route() route {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return place{here: h.solo || h.role == term.Leader, upstream: h.upstream, term: h.term, changed: h.changed}
+	return route{here: h.solo || h.role == term.Leader, upstream: h.upstream, term: h.term, changed: h.changed}
 }
 
-// Upstream names the member to which this node sends writes: itself if it leads, nobody
-// during an election. The channel is closed when that may have changed.
+// Upstream returns the member to which this node sends writes: itself if it leads, and "" during an
+// election. The channel is closed when that may have changed.
 func (h *History) Upstream() (name string, changed <-chan struct{}) {
-	at := h.place()
+	at := h.route()
 	if at.here {
 		return h.cfg.Name, at.changed
 	}
 	return at.upstream, at.changed
 }
 
-// status is what this node tells of itself.
+// status returns this node's answer to a query.
 func (h *History) status() *status {
 	self := h.self()
 	at, fit := h.cfg.Store.Position(), h.cfg.Store.Fit(h.cfg.Lease)
@@ -216,14 +218,14 @@ func (h *History) status() *status {
 	return s
 }
 
-// setRole notes what this node does from now on.
+// setRole runs change under the lock and announces the new role.
 func (h *History) setRole(change func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	before := h.leader
 	change()
 	if before != "" && h.leader == "" {
-		h.last = before
+		h.lastLeader = before
 	}
 	h.since, h.yielding = time.Now(), time.Time{}
 	if h.leader != before && h.leader != "" {
@@ -232,32 +234,32 @@ func (h *History) setRole(change func()) {
 	h.changeLocked()
 }
 
-// Solo reports whether this node is part of no shared history yet.
+// Solo reports whether this node has not joined a shared history yet.
 func (h *History) Solo() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.solo
 }
 
-// Takes reports whether this node takes over changes from a member by merging: it
-// leads, and is not to follow another leader, and the member does not follow it.
+// Takes reports whether this node merges the changes of a member. A leader does so if the member is
+// not its follower, unless the leader is about to join another side.
 func (h *History) Takes(name string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.solo {
-		return h.merging // else it is about to follow, or to lead
+		return h.merging // otherwise it is about to follow or to lead
 	}
 	_, follows := h.followers[name]
 	return h.role == term.Leader && h.yielding.IsZero() && !follows
 }
 
-// LeftBehind reports whether a member is still in a term that this node's history took over
-// from. What only that member has written was never answered then. It asks the member.
+// LeftBehind queries a member and reports whether it is still in a term that this node's history
+// has replaced. If so, the writes that only this member has were never confirmed.
 func (h *History) LeftBehind(ctx context.Context, name string) (bool, error) {
 	if !slices.ContainsFunc(h.cfg.Members(), func(m Member) bool { return m.Name == name && m.Able }) {
 		return false, nil
 	}
-	s, err := h.ask(ctx, name, msgStatus, nothing{})
+	s, err := h.ask(ctx, name, msgStatus, emptyBody{})
 	if err != nil {
 		return false, err
 	}
@@ -272,17 +274,17 @@ func (h *History) Changed() <-chan struct{} {
 	return h.changed
 }
 
-// resign gives up the lead and ends all streams.
+// resign gives up leadership and ends all streams.
 func (h *History) resign(ctx context.Context) {
 	h.stepDown(context.WithoutCancel(ctx), h.cfg.Lease)
 	h.mu.Lock()
 	close(h.closing)
 	h.mu.Unlock()
 	h.calls.close()
-	h.serving.Wait() // until its followers have been told
+	h.serving.Wait() // until the followers have been notified
 }
 
-// beginServing counts another stream of calls, unless this node stops.
+// beginServing registers an incoming call stream. It returns false during shutdown.
 func (h *History) beginServing() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -295,10 +297,10 @@ func (h *History) beginServing() bool {
 	}
 }
 
-// stepDown has a node that leads take no more writes, waits for as long as it says for those
-// under way to be confirmed, and tells its followers.
+// stepDown makes a leader stop accepting writes. It waits up to wait for pending writes to be
+// confirmed, and then notifies the followers.
 func (h *History) stepDown(ctx context.Context, wait time.Duration) {
-	if !h.place().here {
+	if !h.route().here {
 		return
 	}
 	h.cfg.Store.Resign()
@@ -309,27 +311,26 @@ func (h *History) stepDown(ctx context.Context, wait time.Duration) {
 		err = h.cfg.Store.Await(ctx, h.cfg.Store.Position().Revision)
 	}
 	if err != nil {
-		h.cfg.Log.Debug("writes are not confirmed", "err", err)
+		h.cfg.Log.Debug("pending writes were not confirmed before stepping down", "err", err)
 	}
 	h.setRole(func() {
 		h.role, h.solo, h.leader, h.upstream, h.members = term.Follower, false, "", "", nil
 		for name, f := range h.followers {
 			f.end(&refusal{Code: reasonResigned, Text: "the leader has resigned"})
 			if !f.open {
-				delete(h.followers, name) // it was kept as a member
+				delete(h.followers, name) // it was kept only because it was a member
 			}
 		}
 	})
 }
 
-// errNotConfirmed: the lease is over.
-var errNotConfirmed = fmt.Errorf("%w: a member has not been heard of", store.ErrNoLeader)
+// errNotConfirmed means that the leader's lease has expired.
+var errNotConfirmed = fmt.Errorf("%w: a member has not answered within the lease", store.ErrNoLeader)
 
-// errOpening: what the last leader has answered may not be shown here yet.
+// errOpening means that writes confirmed by the previous leader may not be visible here yet.
 var errOpening = fmt.Errorf("%w: the first entry of its term is not confirmed yet", store.ErrNoLeader)
 
-// confirmed returns the revision up to which everything has been answered, at a
-// moment after the call.
+// confirmed returns a revision that includes every write confirmed before the call.
 func (h *History) confirmed() (int64, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -349,10 +350,10 @@ func (h *History) confirmed() (int64, error) {
 	return revision, nil
 }
 
-// leaseLocked reports whether all members of the term have been heard of for long
-// enough ago that none of them follows another by now.
+// leaseLocked reports whether the leader's lease is valid: every member of the term has answered so
+// recently that it cannot be following another leader.
 func (h *History) leaseLocked(now time.Time) bool {
-	h.runLocked(now)
+	h.detectPauseLocked(now)
 	for name := range h.members {
 		if f := h.followers[name]; f == nil || now.Sub(f.lease) >= h.cfg.Lease {
 			return false
@@ -361,7 +362,8 @@ func (h *History) leaseLocked(now time.Time) bool {
 	return true
 }
 
-// confirmLocked shows what enough members have.
+// confirmLocked confirms the revisions that another member of the term has on disk, or all
+// revisions if the leader is the only member.
 func (h *History) confirmLocked() {
 	if h.role != term.Leader || !h.leaseLocked(time.Now()) {
 		return

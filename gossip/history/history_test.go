@@ -14,7 +14,7 @@ import (
 
 func TestMembersShareOneHistory(t *testing.T) {
 	c := newCluster(t, 3).start()
-	took := eventually(t, "one part", func() bool { return c.one(c.nodes...) })
+	took := eventually(t, "one part", func() bool { return c.united(c.nodes...) })
 	t.Logf("one part after %v", took)
 	for i := range 30 {
 		n, next := c.nodes[i%3], c.nodes[(i+1)%3]
@@ -47,24 +47,24 @@ func increment(n *node, key string) (bool, error) {
 	return out.Succeeded, err
 }
 
-// await waits until a store has shown some more revisions.
+// await waits until n more revisions are visible in a store.
 func await(s *store.Store, n int) {
 	for range n {
 		<-s.Shown()
 	}
 }
 
-// has reports whether a member is one of the term that this node leads.
+// has reports whether a member is in the term that this node leads.
 func (h *History) has(name string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.members[name]
 }
 
-// TestCounter: what was acknowledged is counted, once, also while leaders come and go.
+// TestCounter checks that each acknowledged increment counts exactly once while leaders change.
 func TestCounter(t *testing.T) {
 	c := newCluster(t, 3).start()
-	eventually(t, "one part", func() bool { return c.one(c.nodes...) })
+	eventually(t, "one part", func() bool { return c.united(c.nodes...) })
 	var mu sync.Mutex
 	done, unknown, stop := 0, 0, make(chan struct{})
 	var writers sync.WaitGroup
@@ -113,7 +113,7 @@ func TestCounter(t *testing.T) {
 		} else {
 			leader.h.stepDown(t.Context(), leader.h.cfg.Lease)
 		}
-		eventually(t, "one part again", func() bool { return c.one(c.nodes...) })
+		eventually(t, "one part again", func() bool { return c.united(c.nodes...) })
 	}
 	close(stop)
 	writers.Wait()
@@ -128,11 +128,11 @@ func TestCounter(t *testing.T) {
 	c.same(c.nodes...)
 }
 
-// TestLeaseOutlivesItsLeader: a lease that nothing hangs on yet can be used when the
-// leader that granted it is gone.
+// TestLeaseOutlivesItsLeader checks that a lease without keys can still be used after the leader
+// that granted it is gone.
 func TestLeaseOutlivesItsLeader(t *testing.T) {
 	c := newCluster(t, 3).start()
-	c.awaitOne("one part")
+	c.awaitUnited("one part")
 	leader := c.find(c.nodes[0].h.status().Leader)
 	left := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == leader })
 	lease, err := left[0].store.Grant(t.Context(), 0, 600)
@@ -140,7 +140,7 @@ func TestLeaseOutlivesItsLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	leader.stop()
-	eventually(t, "the others are one part", func() bool { return c.one(left...) })
+	eventually(t, "the others are one part", func() bool { return c.united(left...) })
 	for i, n := range left {
 		put := store.Op{Kind: store.OpPut, Key: fmt.Append(nil, "/k", i), Value: []byte("v"), Lease: lease.ID}
 		if _, err := n.store.Txn(t.Context(), store.Txn{Then: []store.Op{put}}); err != nil {
@@ -149,11 +149,11 @@ func TestLeaseOutlivesItsLeader(t *testing.T) {
 	}
 }
 
-// TestResignedForgetsMembers: a member that was away when its leader resigned is not taken for
-// one that has been stuck ever since when the same node leads again.
+// TestResignedForgetsMembers covers a member that was away when its leader resigned. When the same
+// node leads again, it must not treat that member as stuck since then.
 func TestResignedForgetsMembers(t *testing.T) {
 	c := newCluster(t, 3).start()
-	c.awaitOne("one part")
+	c.awaitUnited("one part")
 	leader := c.find(c.nodes[0].h.status().Leader)
 	h := leader.h
 	h.mu.Lock()

@@ -10,39 +10,38 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// The messages of a shared history. A stream begins with a status question, a request for a
-// promise, a request for a copy or one for calls. After one of the first two more of them
-// may follow.
+// The messages of the protocol. A stream begins with msgStatus, msgPromise, msgCopy or msgCalls.
+// After msgStatus or msgPromise, more of those two may follow.
 const (
-	msgStatus  wire.Kind = iota + 1 // to a member: what do you do, and what do you have
-	msgPromise                      // candidate: follow no term before mine
-	msgAnswer                       // to either: a status
-	msgCopy                         // follower: send me what I lack
-	msgStart                        // leader: you go on from here
-	msgSegment                      // leader: this comes next
-	msgPulse                        // leader: so much is confirmed
-	msgAck                          // follower: so much is on my disk
-	msgRefuse                       // leader: not from me, or not now; the last message
-	msgCalls                        // follower: what follows are calls
-	msgCall                         // follower: do this
-	msgResult                       // leader: this came of it
+	msgStatus    wire.Kind = iota + 1 // any member: request for a status
+	msgPromise                        // candidate: request not to follow an earlier term
+	msgAnswer                         // response to both: a status
+	msgCopy                           // follower: request for replication
+	msgStart                          // leader: the starting point of replication
+	msgSegment                        // leader: the next entries
+	msgHeartbeat                      // leader: the confirmed revision
+	msgAck                            // follower: the revision on its disk
+	msgRefuse                         // leader: why the stream ends; the last message
+	msgCalls                          // follower: this stream carries calls
+	msgCall                           // follower: a call
+	msgResult                         // leader: the result of a call
 )
 
-// status is what a member tells of itself.
+// status is a member's description of itself.
 type status struct {
 	Name     string
 	Number   crdt.NodeNumber
 	Birth    crdt.Stamp
 	Role     term.Role
-	Solo     bool    // it is part of no term yet and numbers its changes itself
-	Term     term.ID // that it leads or follows
-	Leader   string  // of that, empty while it has none
+	Solo     bool    // it is in no term yet and assigns its own revisions
+	Term     term.ID // the term that it leads or follows
+	Leader   string  // leader of Term; empty while there is none
 	Direct   bool    // it follows the leader, not another follower
 	Promised term.ID
-	Refused  bool // it does not make the promise asked for: its leader lives
+	Refused  bool // it refused the requested promise, for example because its leader is alive
 	At       store.Position
-	Shown    int64 // the newest revision that its readers saw
-	Fit      bool  // its disk takes writes
+	Shown    int64 // the newest revision visible to its readers
+	Fit      bool  // its disk accepts writes
 }
 
 func (s *status) append(b []byte) []byte {
@@ -73,11 +72,11 @@ func decodeStatus(b []byte) (*status, error) {
 	return s, r.End()
 }
 
-// promise asks to follow no term before ID.
+// promise asks a member not to follow any term before ID.
 type promise struct {
 	ID    term.ID
 	Name  string
-	Birth crdt.Stamp // of the candidate
+	Birth crdt.Stamp // start time of the candidate
 }
 
 func (m *promise) append(b []byte) []byte {
@@ -94,12 +93,12 @@ func decodePromise(b []byte) (promise, error) {
 	return m, r.End()
 }
 
-// copyRequest asks for what a replica at a position lacks. Any says that the sender
-// need not have a leader: a candidate takes over what others have more.
+// copyRequest asks for the entries after a position. A candidate that is catching up sets Any: the
+// source then answers even if it has no leader.
 type copyRequest struct {
 	At       store.Position
 	Any      bool
-	Promised term.ID // the leader's term has to come after it
+	Promised term.ID // the leader's term must not be older
 }
 
 func (m *copyRequest) append(b []byte) []byte {
@@ -116,11 +115,11 @@ func decodeCopyRequest(b []byte) (copyRequest, error) {
 	return m, r.End()
 }
 
-// startMessage answers it.
+// startMessage is the response to a copyRequest.
 type startMessage struct {
 	Term   term.ID
 	Leader string
-	Direct bool // the sender leads
+	Direct bool // the sender is the leader
 	Start  store.Start
 }
 
@@ -139,15 +138,15 @@ func decodeStart(b []byte) (startMessage, error) {
 	return m, r.End()
 }
 
-// pulse says what is confirmed, and that the sender lives. Sent is the sender's own
-// time, which the answer brings back.
-type pulse struct {
+// heartbeat carries the confirmed revision and shows that the sender is alive. Sent is a reading of
+// the sender's clock, which the ack echoes.
+type heartbeat struct {
 	Sent      int64
 	Confirmed int64
-	Digest    store.Digest // of what the sender has at that revision
+	Digest    store.Digest // of the sender's state at that revision
 }
 
-func (m *pulse) append(b []byte) []byte {
+func (m *heartbeat) append(b []byte) []byte {
 	w := appendTo(b)
 	w.Int(m.Sent)
 	w.Int(m.Confirmed)
@@ -156,13 +155,13 @@ func (m *pulse) append(b []byte) []byte {
 	return w.B
 }
 
-func decodePulse(b []byte) (pulse, error) {
+func decodeHeartbeat(b []byte) (heartbeat, error) {
 	r := readFrom(b)
-	m := pulse{Sent: r.Int(), Confirmed: r.Int(), Digest: store.Digest{Sum: r.Uint(), Keys: r.Int()}}
+	m := heartbeat{Sent: r.Int(), Confirmed: r.Int(), Digest: store.Digest{Sum: r.Uint(), Keys: r.Int()}}
 	return m, r.End()
 }
 
-// ack says what is on the follower's disk, and answers the newest pulse.
+// ack reports the newest revision on the follower's disk and answers the newest heartbeat.
 type ack struct {
 	Revision int64
 	Sent     int64
@@ -181,7 +180,7 @@ func decodeAck(b []byte) (ack, error) {
 	return m, r.End()
 }
 
-// refusal says why a copy is not sent, or no longer.
+// refusal says why a stream is refused or ended.
 type refusal struct {
 	Code reason
 	Text string
@@ -190,11 +189,11 @@ type refusal struct {
 type reason uint64
 
 const (
-	reasonOther    reason = iota
-	reasonNoLeader        // the sender has no leader
-	reasonMore            // the sender lacks something that the follower has
-	reasonTerm            // another term has begun, of the same leader maybe: ask again
-	reasonResigned        // the sender has given up the lead
+	reasonOther         reason = iota
+	reasonNoLeader             // the sender has no leader
+	reasonFollowerAhead        // the sender lacks entries that the follower has
+	reasonTerm                 // a new term has begun, possibly with the same leader; retry
+	reasonResigned             // the sender has resigned as leader
 )
 
 func (r *refusal) Error() string { return fmt.Sprint("refused: ", r.Text) }

@@ -10,18 +10,18 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// outboxBytes bounds what waits to be written on one stream.
+// outboxBytes limits the queued bytes of one stream. At the limit, send blocks.
 const outboxBytes = 8 << 20
 
-// outbox writes the messages of several goroutines to one stream, as many at once as
-// have gathered while the ones before were written.
+// outbox writes the messages of several goroutines to one stream. Messages that are queued during a
+// write go out together in the next write.
 type outbox struct {
 	conn   net.Conn
 	filled wake.Signal
 	room   wake.Signal
 
-	writing chan struct{} // held while the stream is written to
-	spare   []byte        // under writing: a buffer that is free again
+	writing chan struct{} // lock held during a write
+	spare   []byte        // a reusable buffer; guarded by writing
 
 	mu   sync.Mutex
 	next []byte
@@ -55,7 +55,7 @@ func (o *outbox) send(ctx context.Context, k wire.Kind, m encoder) error {
 	}
 }
 
-// run writes what is queued until ctx ends or the stream fails.
+// run writes queued messages until ctx ends or the stream fails.
 func (o *outbox) run(ctx context.Context) error {
 	for {
 		select {
@@ -69,7 +69,7 @@ func (o *outbox) run(ctx context.Context) error {
 	}
 }
 
-// flush writes what is queued.
+// flush writes the queued messages.
 func (o *outbox) flush() error {
 	o.writing <- struct{}{}
 	defer func() { <-o.writing }()
@@ -81,11 +81,11 @@ func (o *outbox) flush() error {
 	if o.spare = b; cap(b) > 1<<20 {
 		o.spare = nil
 	}
-	_, err := (&wire.Conn{Conn: o.conn, Stuck: sendWithin}).Write(b)
+	_, err := (&wire.Conn{Conn: o.conn, Stuck: sendTimeout}).Write(b)
 	return err
 }
 
-// finish writes a last message, if nothing is being written.
+// finish writes a final refusal, unless another write is in progress.
 func (o *outbox) finish(m *refusal) error {
 	select {
 	case o.writing <- struct{}{}:

@@ -2,27 +2,27 @@ package history
 
 import "time"
 
-// wakingLeases is for how many leases at most a node that stood still is careful: for as
-// long as it stood still, as the others have gone on less far after a short time.
-const wakingLeases = 8
+// maxGraceLeases limits the grace period after a pause, in leases. Below the limit, the grace
+// period is as long as the pause, because little can have changed during a short one.
+const maxGraceLeases = 8
 
-// runLocked notes that this node runs. When it stood still for longer than its lease, as
-// a machine that was suspended or a process that was stopped, the others may have gone on
-// without it, and what it knows of them is of before.
-func (h *History) runLocked(now time.Time) {
-	// The monotonic clock stands still with the machine, the other one may be set.
+// detectPauseLocked records that this node is running, and detects a pause longer than a lease,
+// such as a suspended machine or a stopped process. After such a pause the others may have
+// continued without this node, and its view of them is out of date.
+func (h *History) detectPauseLocked(now time.Time) {
+	// Use both clocks: the monotonic clock stops during suspend, and the wall clock can be set.
 	gap := max(now.Sub(h.ran), now.Round(0).Sub(h.ran.Round(0)))
 	h.ran = now
 	if gap <= h.cfg.Lease {
 		return
 	}
-	h.woke, h.careful = now, now.Add(min(gap, wakingLeases*h.cfg.Lease))
+	h.resumed, h.graceUntil = now, now.Add(min(gap, maxGraceLeases*h.cfg.Lease))
 	for _, f := range h.followers {
 		f.lease, f.heard, f.since = now.Add(-h.cfg.Lease), now.Add(-h.cfg.Lease), now
 	}
 }
 
-// watchPauses notices also a pause in which nobody asked for anything.
+// watchPauses detects pauses even if nothing else calls detectPauseLocked.
 func (h *History) watchPauses(stop <-chan struct{}) {
 	tick := time.NewTicker(h.cfg.Lease / 8)
 	defer tick.Stop()
@@ -32,17 +32,17 @@ func (h *History) watchPauses(stop <-chan struct{}) {
 			return
 		case <-tick.C:
 			h.mu.Lock()
-			h.runLocked(time.Now())
+			h.detectPauseLocked(time.Now())
 			h.mu.Unlock()
 		}
 	}
 }
 
-// waking reports whether this node stood still until a moment ago. It holds no member
-// dead then before it has asked it itself.
-func (h *History) waking() bool {
+// justResumed reports whether this node is in the grace period after a pause. During that period it
+// treats no member as dead without querying it first.
+func (h *History) justResumed() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.runLocked(time.Now())
-	return time.Now().Before(h.careful)
+	h.detectPauseLocked(time.Now())
+	return time.Now().Before(h.graceUntil)
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// TestLeaderWakes: a leader that stood still, and hears of nobody at first, begins no part
-// of its own: the others have gone on without it, and it follows them.
-func TestLeaderWakes(t *testing.T) {
+// TestLeaderResumesAfterPause checks that a paused leader that at first reaches nobody does not
+// form a separate side. The others have continued without it, and it follows them.
+func TestLeaderResumesAfterPause(t *testing.T) {
 	c := newCluster(t, 3).start()
-	c.awaitOne("one part")
+	c.awaitUnited("one part")
 	leader := c.find(c.nodes[0].h.status().Leader)
 	others := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == leader })
 	var before term.ID
@@ -45,7 +45,7 @@ func TestLeaderWakes(t *testing.T) {
 	for _, n := range others {
 		c.net.set(leader.name, n.name, false)
 	}
-	c.awaitOne("all are one part again")
+	c.awaitUnited("all are one part again")
 	if leader.h.status().Role == term.Leader {
 		t.Error("it leads again")
 	}

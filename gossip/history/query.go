@@ -12,57 +12,56 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// lineIdle is for how long a stream for questions stays open when none is asked. While
-// there is no leader members ask each other all the time, and to open a stream costs
-// both ends more than all else that they do then.
-const lineIdle = 30 * time.Second
+// queryIdle is how long an unused query stream stays open. While there is no leader, members query
+// each other constantly, and opening a stream would cost both ends more than all their other work.
+const queryIdle = 30 * time.Second
 
-// line is the way to ask one member, one question at a time.
-type line struct {
-	trip atomic.Int64 // nanoseconds of a round trip, as it was when the stream was opened
+// queryConn is the stream for queries to one member. It carries one query at a time.
+type queryConn struct {
+	roundTrip atomic.Int64 // round-trip time in nanoseconds, measured when the stream was opened
 
-	busy chan struct{} // held while a question is asked; it guards what follows
-	conn net.Conn      // nil while there is none
+	busy chan struct{} // lock held during a query; guards the fields below
+	conn net.Conn      // nil while there is no stream
 	in   *bufio.Reader
 	idle *time.Timer // closes conn
 }
 
-// lines are the ways to all members.
-type lines struct {
-	ctx    context.Context // ends when they are closed
+// queryConns holds the query streams to all members.
+type queryConns struct {
+	ctx    context.Context // cancelled by close
 	cancel context.CancelFunc
 
 	mu     sync.Mutex
-	byName map[string]*line
+	byName map[string]*queryConn
 }
 
-func (l *lines) to(name string) *line {
+func (l *queryConns) to(name string) *queryConn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.byName[name] == nil {
-		l.byName[name] = &line{busy: make(chan struct{}, 1)}
+		l.byName[name] = &queryConn{busy: make(chan struct{}, 1)}
 	}
 	return l.byName[name]
 }
 
 // close closes all streams.
-func (l *lines) close() {
+func (l *queryConns) close() {
 	l.cancel()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, one := range l.byName {
 		one.busy <- struct{}{}
-		one.hangUp()
+		one.closeConn()
 		<-one.busy
 	}
 }
 
-// ask asks a member something and returns its status. The answer may take half a lease, and
-// the round trip besides. One that comes later is dropped, and the stream stays for the next
-// question: else whoever is far would never be reached.
+// ask sends a query to a member and returns its status. It waits for half a lease plus the
+// round-trip time. A late answer is dropped, but the stream stays open for the next query;
+// otherwise a distant member could never be reached.
 func (h *History) ask(ctx context.Context, name string, k wire.Kind, m encoder) (*status, error) {
-	l := h.lines.to(name)
-	ctx, cancel := context.WithTimeout(ctx, h.cfg.Lease/2+min(time.Duration(l.trip.Load()), h.cfg.Lease/2))
+	l := h.queryConns.to(name)
+	ctx, cancel := context.WithTimeout(ctx, h.cfg.Lease/2+min(time.Duration(l.roundTrip.Load()), h.cfg.Lease/2))
 	defer cancel()
 	select {
 	case l.busy <- struct{}{}:
@@ -76,12 +75,12 @@ func (h *History) ask(ctx context.Context, name string, k wire.Kind, m encoder) 
 	answered := make(chan answer, 1)
 	go func() {
 		defer func() { <-l.busy }()
-		again := l.pickUp()
+		again := l.stopIdleTimer()
 		s, err := h.askOn(ctx, l, name, k, m)
 		if err != nil && again && ctx.Err() == nil {
 			s, err = h.askOn(ctx, l, name, k, m) // the other end had closed the stream
 		}
-		l.rest()
+		l.startIdleTimer()
 		answered <- answer{s, err}
 	}()
 	select {
@@ -95,9 +94,9 @@ func (h *History) ask(ctx context.Context, name string, k wire.Kind, m encoder) 
 	}
 }
 
-// askOn asks on the stream there is, or a new one, unless nobody waits for the answer by then.
-// A stream that fails is closed.
-func (h *History) askOn(waits context.Context, l *line, name string, k wire.Kind, m encoder) (*status, error) {
+// askOn sends the query on the open stream, or on a new one. It sends nothing if the caller has
+// stopped waiting by then. It closes the stream on an error.
+func (h *History) askOn(waits context.Context, l *queryConn, name string, k wire.Kind, m encoder) (*status, error) {
 	if l.conn == nil {
 		if err := h.open(l, name); err != nil {
 			return nil, err
@@ -106,45 +105,45 @@ func (h *History) askOn(waits context.Context, l *line, name string, k wire.Kind
 	if waits.Err() != nil {
 		return nil, waits.Err()
 	}
-	ctx, cancel := context.WithTimeout(h.lines.ctx, h.cfg.Lease)
+	ctx, cancel := context.WithTimeout(h.queryConns.ctx, h.cfg.Lease)
 	defer cancel()
 	s, err := l.ask(ctx, k, m)
 	if err != nil || ctx.Err() != nil {
-		l.hangUp()
+		l.closeConn()
 	}
 	return s, err
 }
 
-func (h *History) open(l *line, name string) error {
-	ctx, cancel := context.WithTimeout(h.lines.ctx, h.cfg.Lease)
+func (h *History) open(l *queryConn, name string) error {
+	ctx, cancel := context.WithTimeout(h.queryConns.ctx, h.cfg.Lease)
 	defer cancel()
 	began := time.Now()
 	conn, err := h.cfg.Dial(ctx, name)
 	if err != nil {
 		return err
 	}
-	l.trip.Store(int64(time.Since(began) / 2)) // TCP and TLS take one each
+	l.roundTrip.Store(int64(time.Since(began) / 2)) // TCP and TLS take one round trip each
 	l.conn, l.in = conn, bufio.NewReader(conn)
 	return nil
 }
 
-// rest closes the stream later, unless it is used again.
-func (l *line) rest() {
+// startIdleTimer closes the stream after queryIdle, unless it is used again.
+func (l *queryConn) startIdleTimer() {
 	if l.conn == nil {
 		return
 	}
-	l.idle = time.AfterFunc(lineIdle, func() {
+	l.idle = time.AfterFunc(queryIdle, func() {
 		select {
 		case l.busy <- struct{}{}:
-			l.hangUp()
+			l.closeConn()
 			<-l.busy
-		default: // it is used again
+		default: // in use again
 		}
 	})
 }
 
-// pickUp keeps the stream from being closed, and reports whether there is one.
-func (l *line) pickUp() bool {
+// stopIdleTimer stops the idle timer and reports whether a stream is open.
+func (l *queryConn) stopIdleTimer() bool {
 	if l.idle != nil {
 		l.idle.Stop()
 		l.idle = nil
@@ -152,14 +151,14 @@ func (l *line) pickUp() bool {
 	return l.conn != nil
 }
 
-func (l *line) hangUp() {
-	if l.pickUp() {
+func (l *queryConn) closeConn() {
+	if l.stopIdleTimer() {
 		_ = l.conn.Close()
 		l.conn = nil
 	}
 }
 
-func (l *line) ask(ctx context.Context, k wire.Kind, m encoder) (*status, error) {
+func (l *queryConn) ask(ctx context.Context, k wire.Kind, m encoder) (*status, error) {
 	conn := l.conn
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	defer stop()
@@ -176,7 +175,7 @@ func (l *line) ask(ctx context.Context, k wire.Kind, m encoder) (*status, error)
 	return decodeStatus(body)
 }
 
-// askAll asks members at once. Those that do not answer are left out.
+// askAll queries members concurrently and returns the answers that arrive in time.
 func (h *History) askAll(ctx context.Context, members []Member, k wire.Kind, m encoder) []*status {
 	var (
 		wg      sync.WaitGroup
@@ -199,7 +198,7 @@ func (h *History) askAll(ctx context.Context, members []Member, k wire.Kind, m e
 	return answers
 }
 
-// answer answers the questions of a member until it asks no more.
+// answer answers a member's queries until the stream ends or is idle for too long.
 func (h *History) answer(ctx context.Context, conn net.Conn, in *bufio.Reader, k wire.Kind, body []byte) error {
 	for {
 		var s *status
@@ -215,17 +214,17 @@ func (h *History) answer(ctx context.Context, conn net.Conn, in *bufio.Reader, k
 				return err
 			}
 		default:
-			return fmt.Errorf("%w: message %d instead of a question", wire.ErrMalformed, k)
+			return fmt.Errorf("%w: message %d instead of a query", wire.ErrMalformed, k)
 		}
 		if err := write(conn, msgAnswer, s); err != nil {
 			return err
 		}
-		err := conn.SetReadDeadline(time.Now().Add(2 * lineIdle))
+		err := conn.SetReadDeadline(time.Now().Add(2 * queryIdle))
 		if err != nil {
 			return err
 		}
 		if k, body, err = wire.Read(in, wire.MaxMessage); err != nil {
-			return fmt.Errorf("read question: %w", err)
+			return fmt.Errorf("read query: %w", err)
 		}
 	}
 }

@@ -16,36 +16,36 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// segmentsAhead bounds the segments that have arrived and are not on disk yet.
+// segmentsAhead limits the segments that have arrived but are not on disk yet.
 const segmentsAhead = 8
 
-// errSilent: the leader has not been heard of for as long as its lease.
+// errSilent means that the leader has sent nothing for a whole lease.
 var errSilent = errors.New("the leader is silent")
 
-// errDiffers: at one revision of one history this replica has something else than the one
-// that it copies. That is a mistake of the program or of the machine.
-var errDiffers = errors.New("this replica is not what its leader's is")
+// errDiffers means that this replica and its source have different content at the same revision of
+// the same history. The cause is a bug or a hardware fault.
+var errDiffers = errors.New("this replica differs from the leader's")
 
-// errReached: the replica has come to where it was to come.
-var errReached = errors.New("the replica has what was wanted")
+// errReached means that the replica has reached the requested revision.
+var errReached = errors.New("the replica has reached the requested revision")
 
-// copying is the follower's end of a copy.
-type copying struct {
-	history  *History
-	conn     net.Conn
-	in       *bufio.Reader
-	out      *outbox
-	first    startMessage
-	until    int64        // ends there; 0: goes on
-	before   store.Digest // of what readers saw when it began
-	copy     *store.Copy
-	segments chan store.Segment
-	durable  atomic.Int64 // revision that is on disk here
-	pulse    atomic.Int64 // newest that has come
+// replication is the follower's end of a replication stream.
+type replication struct {
+	history   *History
+	conn      net.Conn
+	in        *bufio.Reader
+	out       *outbox
+	first     startMessage
+	until     int64        // revision at which to stop; 0 for never
+	before    store.Digest // digest of the visible state when the stream began
+	copy      *store.Copy
+	segments  chan store.Segment
+	durable   atomic.Int64 // newest revision on disk here
+	heartbeat atomic.Int64 // Sent value of the newest heartbeat
 }
 
-// copyFrom copies a member's history until something ends that. With until, which a
-// candidate gives, it ends at that revision, and this node follows nobody.
+// copyFrom replicates a member's history until an error occurs. A candidate passes a non-zero
+// until: replication then stops at that revision, and this node does not become a follower.
 func (h *History) copyFrom(ctx context.Context, name string, until int64) error {
 	c, err := h.openCopy(ctx, name, until)
 	if err != nil {
@@ -55,47 +55,47 @@ func (h *History) copyFrom(ctx context.Context, name string, until int64) error 
 	if c.copy, err = h.cfg.Store.Follow(ctx, c.first.Term, c.first.Start); err != nil {
 		return fmt.Errorf("copy from %s: %w", name, err)
 	}
-	h.copyAnew(false) // an interrupted copy goes on where it is needed
+	h.setNeedSnapshot(false) // an interrupted snapshot is resumed where needed
 	if !c.first.Start.Whole {
 		c.durable.Store(c.first.Start.From)
 	}
 	if until == 0 {
 		h.setRole(func() {
-			h.role, h.solo, h.free = term.Follower, false, false
+			h.role, h.solo, h.leaderResigned = term.Follower, false, false
 			h.term, h.leader, h.upstream = c.first.Term, c.first.Leader, name
 		})
 		defer h.setRole(func() { h.leader, h.upstream = "", "" })
 	}
 	err = c.run(ctx)
 	if errors.Is(err, errDiffers) {
-		h.cfg.Log.Error("the state is copied anew", "from", name, "err", err)
+		h.cfg.Log.Error("replica differs from the leader's; requesting a snapshot", "from", name, "err", err)
 	}
 	if errors.Is(err, errDiffers) || errors.Is(err, store.ErrIncomplete) {
-		h.copyAnew(true)
+		h.setNeedSnapshot(true)
 	}
 	if r, ok := errors.AsType[*refusal](err); ok && r.Code == reasonResigned {
 		h.mu.Lock()
-		h.free = true
+		h.leaderResigned = true
 		h.mu.Unlock()
 	}
 	return err
 }
 
-func (h *History) copyAnew(yes bool) {
+func (h *History) setNeedSnapshot(yes bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.anew = yes
+	h.needSnapshot = yes
 }
 
-// openCopy asks for a copy.
-func (h *History) openCopy(ctx context.Context, name string, until int64) (*copying, error) {
+// openCopy opens a replication stream.
+func (h *History) openCopy(ctx context.Context, name string, until int64) (*replication, error) {
 	dialCtx, cancel := context.WithTimeout(ctx, 2*h.cfg.Lease)
 	defer cancel()
 	conn, err := h.cfg.Dial(dialCtx, name)
 	if err != nil {
 		return nil, fmt.Errorf("copy from %s: %w", name, err)
 	}
-	c := &copying{
+	c := &replication{
 		history: h, conn: conn, in: bufio.NewReaderSize(&wire.Conn{Conn: conn, Silence: h.cfg.Lease}, 256<<10), out: newOutbox(conn), until: until,
 		segments: make(chan store.Segment, segmentsAhead),
 	}
@@ -106,14 +106,14 @@ func (h *History) openCopy(ctx context.Context, name string, until int64) (*copy
 	return c, nil
 }
 
-func (c *copying) begin(ctx context.Context) error {
+func (c *replication) begin(ctx context.Context) error {
 	h := c.history
 	stop := context.AfterFunc(ctx, func() { _ = c.conn.Close() })
 	defer stop()
 	promised, at := h.cfg.Store.Promised(), h.cfg.Store.Position()
 	h.mu.Lock()
-	if h.anew {
-		at.Terms = nil // as if it had nothing in common
+	if h.needSnapshot {
+		at.Terms = nil // pretend to have no terms in common, to get a snapshot
 	}
 	h.mu.Unlock()
 	if err := write(c.conn, msgCopy, &copyRequest{At: at, Any: c.until > 0, Promised: promised}); err != nil {
@@ -139,7 +139,7 @@ func (c *copying) begin(ctx context.Context) error {
 	return nil
 }
 
-func (c *copying) run(ctx context.Context) error {
+func (c *replication) run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	stop := context.AfterFunc(ctx, func() { _ = c.conn.Close() })
 	defer stop()
@@ -152,14 +152,14 @@ func (c *copying) run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// errPromised: this node has promised to follow another leader.
-var errPromised = errors.New("a later term is promised")
+// errPromised means that this node has promised to follow another leader.
+var errPromised = errors.New("this node has promised to follow a later term")
 
-// errDirect: the leader can be reached without the help of another follower.
-var errDirect = errors.New("the leader is reached directly")
+// errDirect means that the leader is reachable without going through another follower.
+var errDirect = errors.New("the leader is directly reachable")
 
-// seekLeader tries now and then to reach the leader itself.
-func (c *copying) seekLeader(ctx context.Context) error {
+// seekLeader periodically tries to reach the leader directly.
+func (c *replication) seekLeader(ctx context.Context) error {
 	h := c.history
 	tick := time.NewTicker(h.cfg.Lease)
 	defer tick.Stop()
@@ -169,15 +169,15 @@ func (c *copying) seekLeader(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		if s, err := h.ask(ctx, c.first.Leader, msgStatus, nothing{}); err == nil && s.Role == term.Leader {
+		if s, err := h.ask(ctx, c.first.Leader, msgStatus, emptyBody{}); err == nil && s.Role == term.Leader {
 			return errDirect
 		}
 	}
 }
 
-// read takes what the leader sends. A pulse is answered at once, unless much waits for
-// the disk.
-func (c *copying) read(ctx context.Context) error {
+// read receives the leader's messages. It answers a heartbeat immediately, unless the queue of
+// segments is full.
+func (c *replication) read(ctx context.Context) error {
 	for {
 		k, body, err := wire.Read(c.in, wire.MaxMessage)
 		if ne, ok := errors.AsType[net.Error](err); ok && ne.Timeout() {
@@ -198,8 +198,8 @@ func (c *copying) read(ctx context.Context) error {
 			case <-ctx.Done():
 				return ctx.Err()
 			}
-		case msgPulse:
-			m, err := decodePulse(body)
+		case msgHeartbeat:
+			m, err := decodeHeartbeat(body)
 			if err != nil {
 				return err
 			}
@@ -214,9 +214,10 @@ func (c *copying) read(ctx context.Context) error {
 	}
 }
 
-// differs reports whether readers see something else here than at the leader, once they
-// see what was copied. It does so once in a term: to copy it all again may not help.
-func (c *copying) differs(m pulse) bool {
+// differs reports whether the visible state here differs from the leader's at the confirmed
+// revision. It ignores the old state that stays visible during a snapshot. It reports true only
+// once per term, because another snapshot may not help.
+func (c *replication) differs(m heartbeat) bool {
 	revision, digest := c.history.cfg.Store.Shows()
 	if revision != m.Confirmed || digest == m.Digest || c.first.Start.Whole && digest == c.before {
 		return false
@@ -231,11 +232,14 @@ func (c *copying) differs(m pulse) bool {
 	return true
 }
 
-// other reports whether a term is another leader's.
-func (c *copying) other(id term.ID) bool { return !id.IsZero() && id.Leader != c.first.Term.Leader }
+// hasOtherLeader reports whether a term belongs to a different leader than this stream.
+func (c *replication) hasOtherLeader(id term.ID) bool {
+	return !id.IsZero() && id.Leader != c.first.Term.Leader
+}
 
-// answer shows what is confirmed, and says that this node follows the leader.
-func (c *copying) answer(ctx context.Context, m pulse) error {
+// answer makes the confirmed revision visible and acknowledges the heartbeat, which renews the
+// leader's lease.
+func (c *replication) answer(ctx context.Context, m heartbeat) error {
 	h := c.history
 	if c.until == 0 {
 		h.cfg.Store.Confirm(c.first.Term, m.Confirmed)
@@ -244,10 +248,10 @@ func (c *copying) answer(ctx context.Context, m pulse) error {
 		return errDiffers
 	}
 	h.mu.Lock()
-	over := c.until == 0 && (c.other(h.promising) || c.other(h.cfg.Store.Promised()))
+	over := c.until == 0 && (c.hasOtherLeader(h.promising) || c.hasOtherLeader(h.cfg.Store.Promised()))
 	if !over {
-		h.answered = time.Now() // before it is sent
-		c.pulse.Store(m.Sent)
+		h.answered = time.Now() // must be set before the ack is sent
+		c.heartbeat.Store(m.Sent)
 	}
 	h.mu.Unlock()
 	if over {
@@ -256,9 +260,9 @@ func (c *copying) answer(ctx context.Context, m pulse) error {
 	return c.out.send(ctx, msgAck, &ack{Revision: c.durable.Load(), Sent: m.Sent})
 }
 
-// gather adds what has arrived meanwhile to a segment: each costs a write to disk. A
-// state ends with a segment of its own.
-func (c *copying) gather(seg store.Segment) store.Segment {
+// coalesce appends the queued segments to seg, to save disk writes. It stops at a segment that ends
+// a snapshot.
+func (c *replication) coalesce(seg store.Segment) store.Segment {
 	for range segmentsAhead {
 		if seg.Terms != nil {
 			return seg
@@ -278,8 +282,8 @@ func (c *copying) gather(seg store.Segment) store.Segment {
 	return seg
 }
 
-// apply puts what comes on disk.
-func (c *copying) apply(ctx context.Context) error {
+// apply writes the received segments to disk and acknowledges them.
+func (c *replication) apply(ctx context.Context) error {
 	for {
 		var seg store.Segment
 		select {
@@ -287,7 +291,7 @@ func (c *copying) apply(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		seg = c.gather(seg)
+		seg = c.coalesce(seg)
 		if err := c.copy.Append(ctx, seg); err != nil {
 			return fmt.Errorf("copy history: %w", err)
 		}
@@ -298,7 +302,7 @@ func (c *copying) apply(ctx context.Context) error {
 			return errReached
 		}
 		c.durable.Store(seg.Revision)
-		if err := c.out.send(ctx, msgAck, &ack{Revision: seg.Revision, Sent: c.pulse.Load()}); err != nil {
+		if err := c.out.send(ctx, msgAck, &ack{Revision: seg.Revision, Sent: c.heartbeat.Load()}); err != nil {
 			return err
 		}
 	}

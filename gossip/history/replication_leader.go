@@ -15,24 +15,24 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// openWithin is how long a stream may take to begin.
-const openWithin = 5 * time.Second
+// openTimeout limits the time for the first message of a stream.
+const openTimeout = 5 * time.Second
 
-// follower is a member that copies from this one.
+// follower is a member that replicates from this node.
 type follower struct {
-	acked int64     // revision up to which it has everything on disk
-	lease time.Time // when the newest pulse was sent that it has answered
-	heard time.Time // when it last answered one
-	open  bool      // it has a stream
+	acked int64     // newest revision on its disk
+	lease time.Time // send time of the newest heartbeat that it answered
+	heard time.Time // when it last answered a heartbeat
+	open  bool      // it has an open stream
 	ready bool      // it has caught up
-	goal  int64     // it has caught up when it comes to this soon after since
-	since time.Time // when that was all there was
+	goal  int64     // it has caught up if it reaches this revision soon after since
+	since time.Time // when goal was the newest revision
 	end   func(*refusal)
 }
 
-// reach notes what the follower has, and reports whether it has just caught up: it
-// needs less than limit for what there was.
-func (f *follower) reach(revision, newest int64, limit time.Duration) bool {
+// advance records the follower's progress and reports whether it has just caught up. It has caught
+// up when it reaches goal in less than limit.
+func (f *follower) advance(revision, newest int64, limit time.Duration) bool {
 	f.acked = max(f.acked, revision)
 	if f.acked < f.goal {
 		return false
@@ -46,30 +46,30 @@ func (f *follower) reach(revision, newest int64, limit time.Duration) bool {
 	return soon
 }
 
-// stuck reports whether nobody is to wait for the follower any longer: for as long as limit
-// says it has not been heard of, or has not come to what there was, as with a full disk.
+// stuck reports whether to stop waiting for the follower. That is the case if it has been silent
+// for limit, or has not reached goal within limit, for example because its disk is full.
 func (f *follower) stuck(limit time.Duration) bool {
 	return time.Since(f.heard) >= limit || f.acked < f.goal && time.Since(f.since) >= limit
 }
 
-// Serve answers another member on a stream, and returns when that is over.
+// Serve handles a stream from another member and returns when the stream ends.
 func (h *History) Serve(ctx context.Context, conn net.Conn, peer string) {
 	defer conn.Close() //nolint:errcheck // it is over
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	defer stop()
 	if err := h.serve(ctx, conn, peer); err != nil && ctx.Err() == nil {
-		h.cfg.Log.Debug("stream of a member ended", "peer", peer, "err", err)
+		h.cfg.Log.Debug("stream from a member ended", "peer", peer, "err", err)
 	}
 }
 
 func (h *History) serve(ctx context.Context, conn net.Conn, peer string) error {
-	if err := conn.SetDeadline(time.Now().Add(openWithin)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(openTimeout)); err != nil {
 		return err
 	}
 	in := bufio.NewReaderSize(conn, 64<<10)
 	k, body, err := wire.Read(in, wire.MaxMessage)
 	if err != nil {
-		return fmt.Errorf("read question: %w", err)
+		return fmt.Errorf("read query: %w", err)
 	}
 	switch k {
 	case msgStatus, msgPromise:
@@ -89,8 +89,8 @@ func (h *History) serve(ctx context.Context, conn net.Conn, peer string) error {
 	return fmt.Errorf("%w: message %d begins a stream", wire.ErrMalformed, k)
 }
 
-// sendCopy sends a follower what it lacks, and then what comes, for as long as this
-// node's term lasts.
+// sendCopy sends a follower the entries that it lacks, and then new entries until this node's term
+// ends.
 func (h *History) sendCopy(ctx context.Context, conn net.Conn, in *bufio.Reader, peer string, m copyRequest) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -118,12 +118,12 @@ func (h *History) sendCopy(ctx context.Context, conn net.Conn, in *bufio.Reader,
 	defer stop()
 	g.Go(func() error { return out.run(gctx) })
 	g.Go(func() error { return h.sendSegments(gctx, out, feed) })
-	g.Go(func() error { return h.sendPulses(gctx, out, m.Any) })
+	g.Go(func() error { return h.sendHeartbeats(gctx, out, m.Any) })
 	g.Go(func() error { return h.readAcks(in, f) })
 	return g.Wait()
 }
 
-// refusalOf tells a follower why it gets nothing, or nothing more.
+// refusalOf converts an error into the message that tells a follower why its stream ends.
 func refusalOf(err error) *refusal {
 	r, ok := errors.AsType[*refusal](err)
 	switch {
@@ -132,12 +132,13 @@ func refusalOf(err error) *refusal {
 	case errors.Is(err, store.ErrDiverged), errors.Is(err, store.ErrCompacted):
 		return &refusal{Code: reasonTerm, Text: err.Error()}
 	case err == nil:
-		return &refusal{Code: reasonOther, Text: "the member stops"}
+		return &refusal{Code: reasonOther, Text: "the member is shutting down"}
 	}
 	return &refusal{Code: reasonOther, Text: err.Error()}
 }
 
-// admit finds out from where on a follower needs this node's history.
+// admit checks a replication request and finds the point from which the follower needs this node's
+// history.
 func (h *History) admit(m copyRequest) (*startMessage, *store.Feed, error) {
 	h.mu.Lock()
 	first := &startMessage{Term: h.term, Leader: h.leader, Direct: h.role == term.Leader}
@@ -155,21 +156,21 @@ func (h *History) admit(m copyRequest) (*startMessage, *store.Feed, error) {
 		return nil, nil, &refusal{Code: reasonNoLeader, Text: "this member has no leader"}
 	}
 	if over {
-		return nil, nil, &refusal{Code: reasonOther, Text: "a term after the one that the follower has promised is yet to begin"}
+		return nil, nil, &refusal{Code: reasonOther, Text: "the follower has promised a later term; a new term must begin first"}
 	}
 	feed, err := h.cfg.Store.Feed(m.At)
 	if errors.Is(err, store.ErrDiverged) {
-		return nil, nil, &refusal{Code: reasonMore, Text: err.Error()}
+		return nil, nil, &refusal{Code: reasonFollowerAhead, Text: err.Error()}
 	}
 	if err != nil {
 		return nil, nil, err
 	}
 	first.Start = feed.Start()
-	first.Term = first.Start.Terms.Last() // the next may have begun meanwhile: attach tells
+	first.Term = first.Start.Terms.Last() // a new term may have begun meanwhile; attach detects that
 	return first, feed, nil
 }
 
-// attach notes a follower, in place of an older stream of the same.
+// attach registers a follower and ends any older stream of the same member.
 func (h *History) attach(peer string, f *follower, id term.ID) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -192,7 +193,7 @@ func (h *History) detach(peer string, f *follower) {
 		if !h.members[peer] {
 			delete(h.followers, peer)
 		} else {
-			f.open, f.end = false, func(*refusal) {} // its lease goes on
+			f.open, f.end = false, func(*refusal) {} // its lease remains valid
 		}
 		h.changeLocked()
 	}
@@ -219,9 +220,9 @@ func (m segmentMessage) append(b []byte) []byte {
 	return w.B
 }
 
-// sendPulses says what is confirmed, whenever there is more and now and then. To a
-// candidate it does so without a leader, too.
-func (h *History) sendPulses(ctx context.Context, out *outbox, candidate bool) error {
+// sendHeartbeats sends the confirmed revision whenever it advances, and at least every
+// [Config.Pulse]. It stops when this node loses its leader, unless the receiver is a candidate.
+func (h *History) sendHeartbeats(ctx context.Context, out *outbox, candidate bool) error {
 	tick := time.NewTicker(h.cfg.Pulse)
 	defer tick.Stop()
 	for {
@@ -229,9 +230,9 @@ func (h *History) sendPulses(ctx context.Context, out *outbox, candidate bool) e
 		if !candidate && !h.alive() {
 			return &refusal{Code: reasonNoLeader, Text: "this member has lost its leader"}
 		}
-		m := &pulse{Sent: int64(time.Since(h.started))}
+		m := &heartbeat{Sent: int64(time.Since(h.started))}
 		m.Confirmed, m.Digest = h.cfg.Store.Shows()
-		if err := out.send(ctx, msgPulse, m); err != nil {
+		if err := out.send(ctx, msgHeartbeat, m); err != nil {
 			return err
 		}
 		select {
@@ -243,14 +244,14 @@ func (h *History) sendPulses(ctx context.Context, out *outbox, candidate bool) e
 	}
 }
 
-// alive reports whether this node leads, or follows a leader that it hears.
+// alive reports whether this node has a leader, which may be itself, or is a candidate.
 func (h *History) alive() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.leader != "" || h.role == term.Candidate
 }
 
-// readAcks takes in what the follower has.
+// readAcks receives the follower's acknowledgements.
 func (h *History) readAcks(in *bufio.Reader, f *follower) error {
 	for {
 		k, body, err := wire.Read(in, wire.MaxMessage)
@@ -266,14 +267,14 @@ func (h *History) readAcks(in *bufio.Reader, f *follower) error {
 		}
 		h.mu.Lock()
 		if m.Sent > 0 {
-			if at := h.started.Add(time.Duration(m.Sent)); !at.Before(h.woke) {
+			if at := h.started.Add(time.Duration(m.Sent)); !at.Before(h.resumed) {
 				f.heard = time.Now()
 				if at.After(f.lease) {
 					f.lease = at
 				}
 			}
 		}
-		if f.reach(m.Revision, h.cfg.Store.Logged(), h.cfg.Lease) {
+		if f.advance(m.Revision, h.cfg.Store.Logged(), h.cfg.Lease) {
 			h.Poke()
 		}
 		h.confirmLocked()

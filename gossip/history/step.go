@@ -11,17 +11,17 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// near is how many changes may be missing in the other part's leader when this one
-// resigns: writes wait until it has them. It doubles each [Config.Lease], so that a part
-// in which much is written joins, too.
-const near = 500
+// maxUnmerged is how many of this side's changes the other side's leader may still lack when this
+// leader resigns. Writes block until it has them. The limit doubles with each [Config.Lease] of
+// waiting, so that a side with many writes also joins eventually.
+const maxUnmerged = 500
 
-// silentFor is for how many leases a member may be silent that is not dead by the
-// membership's word: a candidate does not stand without it before, nor does a leader go on
-// alone. Machines that are far too busy take up to two.
-const silentFor = 4
+// silentLeases is how many leases to wait for a silent member that the membership protocol has not
+// declared dead. Until then, a candidate does not campaign without it and a leader does not
+// continue alone. Heavily overloaded machines need up to two leases.
+const silentLeases = 4
 
-// step does what is to be done next. It reports false when that is nothing.
+// step takes the next action for this node's role. It returns false if there was nothing to do.
 func (h *History) step(ctx context.Context) bool {
 	h.mu.Lock()
 	role, solo := h.role, h.solo
@@ -35,7 +35,7 @@ func (h *History) step(ctx context.Context) bool {
 	return h.stepFollower(ctx)
 }
 
-// stepSolo finds a shared history, or begins one, once all members know how to.
+// stepSolo joins an existing shared history, or starts one once all members support it.
 func (h *History) stepSolo(ctx context.Context) bool {
 	others, older := h.others()
 	h.mu.Lock()
@@ -45,42 +45,42 @@ func (h *History) stepSolo(ctx context.Context) bool {
 	if older {
 		every = h.cfg.Lease
 	}
-	if len(others) > 0 && !h.lookDue(every) {
+	if len(others) > 0 && !h.pollDue(every) {
 		return false
 	}
-	answers := h.askAll(ctx, others[:min(len(others), askAtMost)], msgStatus, nothing{})
-	if len(answers) < min(len(others), askAtMost) {
-		return false // it may lead
+	answers := h.askAll(ctx, others[:min(len(others), maxQueried)], msgStatus, emptyBody{})
+	if len(answers) < min(len(others), maxQueried) {
+		return false // a silent member may be the leader
 	}
 	if leader := bestLeader(answers); leader != nil {
-		return h.joinPart(ctx, leader)
+		return h.joinSide(ctx, leader)
 	}
 	if older {
 		return false
 	}
 	self := h.self()
 	if len(others) > 0 && (others[0].age().before(self.age())) {
-		return false // the oldest begins
+		return false // the oldest member starts the history
 	}
 	if err := h.campaign(ctx, nil); err != nil {
-		h.cfg.Log.Warn("the shared history is not begun", "err", err)
+		h.cfg.Log.Warn("failed to start the shared history", "err", err)
 		return false
 	}
 	return true
 }
 
-// lookDue reports, now and then, that the others are to be looked at.
-func (h *History) lookDue(every time.Duration) bool {
+// pollDue returns true at most once per interval, to limit queries to other members.
+func (h *History) pollDue(every time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if time.Since(h.looked) < every {
+	if time.Since(h.lastPoll) < every {
 		return false
 	}
-	h.looked = time.Now()
+	h.lastPoll = time.Now()
 	return true
 }
 
-// bestLeader returns the leader to follow among those that say that they lead.
+// bestLeader returns the leader to follow among the members that report being leader, or nil.
 func bestLeader(answers []*status) *status {
 	var best *status
 	for _, s := range answers {
@@ -91,8 +91,8 @@ func bestLeader(answers []*status) *status {
 	return best
 }
 
-// yields reports whether leader a is to follow leader b: b's term took over from a's
-// without it, or else b has run for longer.
+// yields reports whether leader a should follow leader b. If one's term has replaced the other's,
+// the newer term wins. Otherwise the leader that has run longer wins.
 func yields(a, b *status) bool {
 	switch {
 	case term.TookOver(b.At.Terms, a.At.Terms):
@@ -103,18 +103,18 @@ func yields(a, b *status) bool {
 	return b.age().before(a.age())
 }
 
-// stepLeader keeps the term's members those that are there, and looks for other
-// parts.
+// stepLeader keeps the term's members in line with the reachable members, and looks for other sides
+// of a partition.
 func (h *History) stepLeader(ctx context.Context) bool {
 	others, _ := h.others()
-	if h.giveWay(ctx, others) {
+	if h.resignIfDiskFails(ctx, others) {
 		return true
 	}
-	voters, silent := h.roll(others)
+	voters, silent := h.nextVoters(others)
 	if len(silent) > 0 {
-		// This node may have been the silent one, and the others gone on without it.
-		answers := h.askAll(ctx, silent, msgStatus, nothing{})
-		if leader := h.otherLeader(answers); leader != nil && h.joinPart(ctx, leader) {
+		// This node may have been the unreachable one, and the others may have a new leader.
+		answers := h.askAll(ctx, silent, msgStatus, emptyBody{})
+		if leader := h.otherLeader(answers); leader != nil && h.joinSide(ctx, leader) {
 			return true
 		}
 		waits := false
@@ -127,44 +127,44 @@ func (h *History) stepLeader(ctx context.Context) bool {
 				voters = append(voters, m)
 			}
 		}
-		if len(voters) == 0 && (waits || h.waking()) {
-			return false // nobody has what this node would answer alone
+		if len(voters) == 0 && (waits || h.justResumed()) {
+			return false // writes confirmed alone would have no second copy
 		}
 	}
 	slices.SortFunc(voters, func(a, b Member) int { return a.age().compare(b.age()) })
-	voters = voters[:min(len(voters), mostVoters-1)]
-	if h.due(voters) {
+	voters = voters[:min(len(voters), maxVoters-1)]
+	if h.needsNewTerm(voters) {
 		if err := h.campaign(ctx, voters); err != nil {
-			h.cfg.Log.Debug("the term's members are not changed", "err", err)
+			h.cfg.Log.Debug("failed to change the members of the term", "err", err)
 			return false
 		}
 		return true
 	}
-	return h.lookForParts(ctx, others)
+	return h.findOtherSides(ctx, others)
 }
 
-// giveWay gives up the lead when this node's disk keeps everyone from writing and
-// another member's does not.
-func (h *History) giveWay(ctx context.Context, others []Member) bool {
+// resignIfDiskFails gives up leadership if this node's disk blocks all writes and another member's
+// disk works.
+func (h *History) resignIfDiskFails(ctx context.Context, others []Member) bool {
 	why := h.cfg.Store.Fit(h.cfg.Lease)
-	if why == nil || !h.lookDue(h.cfg.Lease) {
+	if why == nil || !h.pollDue(h.cfg.Lease) {
 		return false
 	}
 	h.mu.Lock()
 	members := slices.DeleteFunc(slices.Clone(others), func(m Member) bool { return !h.members[m.Name] })
 	h.mu.Unlock()
-	if !slices.ContainsFunc(h.askAll(ctx, members, msgStatus, nothing{}), func(s *status) bool { return s.Fit }) {
+	if !slices.ContainsFunc(h.askAll(ctx, members, msgStatus, emptyBody{}), func(s *status) bool { return s.Fit }) {
 		return false
 	}
-	h.cfg.Log.Warn("this node gives up the lead of the cluster's history", "err", why)
+	h.cfg.Log.Warn("this node resigns as leader of the cluster's history", "err", why)
 	h.cfg.CountAsYoungest()
 	h.stepDown(ctx, h.cfg.Lease)
 	return true
 }
 
-// roll returns who is to be in the next term, and the members of this one that live by the
-// membership's word and have not been heard of.
-func (h *History) roll(others []Member) (voters, silent []Member) {
+// nextVoters returns the voters for the next term. It also returns the members of this term that
+// are silent although the membership protocol reports them alive.
+func (h *History) nextVoters(others []Member) (voters, silent []Member) {
 	now := time.Now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -175,23 +175,23 @@ func (h *History) roll(others []Member) (voters, silent []Member) {
 		switch {
 		case h.members[m.Name] && !heard:
 			silent = append(silent, m)
-		case heard && !f.stuck(silentFor*h.cfg.Lease) && (h.members[m.Name] || f.ready && f.open):
+		case heard && !f.stuck(silentLeases*h.cfg.Lease) && (h.members[m.Name] || f.ready && f.open):
 			voters = append(voters, m)
 		}
 	}
 	return voters, silent
 }
 
-// stuck reports whether nobody is to wait for a member any longer.
+// stuck reports whether to stop waiting for a member.
 func (h *History) stuck(m Member) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f := h.followers[m.Name]
-	return f == nil || f.stuck(silentFor*h.cfg.Lease)
+	return f == nil || f.stuck(silentLeases*h.cfg.Lease)
 }
 
-// due reports whether this leader is to begin a term with the voters.
-func (h *History) due(voters []Member) bool {
+// needsNewTerm reports whether this leader should start a new term with the voters.
+func (h *History) needsNewTerm(voters []Member) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	numbers := make(map[string]crdt.NodeNumber, len(voters))
@@ -206,8 +206,8 @@ func (h *History) due(voters []Member) bool {
 	return me.Begins(peers) || h.later.Compare(h.term) > 0
 }
 
-// lookForParts finds leaders of other parts, and joins one that is to lead.
-func (h *History) lookForParts(ctx context.Context, others []Member) bool {
+// findOtherSides looks for leaders of other sides, and joins one if it has priority.
+func (h *History) findOtherSides(ctx context.Context, others []Member) bool {
 	var apart []Member
 	h.mu.Lock()
 	for _, m := range others {
@@ -216,19 +216,18 @@ func (h *History) lookForParts(ctx context.Context, others []Member) bool {
 		}
 	}
 	h.mu.Unlock()
-	if len(apart) > 0 && !h.lookDue(h.cfg.Pulse) {
+	if len(apart) > 0 && !h.pollDue(h.cfg.Pulse) {
 		return false
 	}
-	leader := h.otherLeader(h.askAll(ctx, apart[:min(len(apart), askAtMost)], msgStatus, nothing{}))
+	leader := h.otherLeader(h.askAll(ctx, apart[:min(len(apart), maxQueried)], msgStatus, emptyBody{}))
 	if leader == nil {
 		h.yield(false)
 		return false
 	}
-	return h.joinPart(ctx, leader)
+	return h.joinSide(ctx, leader)
 }
 
-// otherLeader returns the leader among those who answered that this one is to follow,
-// nil for none.
+// otherLeader returns the leader among the answers that this leader should follow, or nil.
 func (h *History) otherLeader(answers []*status) *status {
 	leader := bestLeader(answers)
 	if leader == nil {
@@ -244,7 +243,7 @@ func (h *History) otherLeader(answers []*status) *status {
 	return leader
 }
 
-// yield notes whether this node is to join another part: it takes over nothing any more.
+// yield records whether this node is about to join another side. If so, it stops merging changes.
 func (h *History) yield(yes bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -257,9 +256,9 @@ func (h *History) yield(yes bool) {
 	h.changeLocked()
 }
 
-// joinPart gives up this node's own part and follows the leader of another, once
-// that includes nearly all that this one has.
-func (h *History) joinPart(ctx context.Context, leader *status) bool {
+// joinSide steps down so that this node can follow another side's leader. It does so only when that
+// leader has nearly all of this node's changes.
+func (h *History) joinSide(ctx context.Context, leader *status) bool {
 	h.yield(true)
 	missing := uint64(0)
 	for o, seq := range h.cfg.Store.Vector() {
@@ -270,61 +269,61 @@ func (h *History) joinPart(ctx context.Context, leader *status) bool {
 	h.mu.Lock()
 	patience := min(time.Since(h.yielding)/h.cfg.Lease, 30)
 	h.mu.Unlock()
-	if missing > near<<patience {
+	if missing > maxUnmerged<<patience {
 		return false
 	}
-	h.cfg.Log.Info("this part of the cluster joins another", "leader", leader.Name, "missing there", missing)
+	h.cfg.Log.Info("this side of the partition joins the other side", "leader", leader.Name, "missing there", missing)
 	wait := h.cfg.Lease
 	if term.TookOver(leader.At.Terms, h.cfg.Store.Position().Terms) {
-		wait = 0 // nobody confirms them any more
+		wait = 0 // nobody will confirm the pending writes
 	}
 	h.stepDown(ctx, wait)
 	return true
 }
 
-// stepFollower finds a leader, or becomes one.
+// stepFollower finds a leader to follow, or campaigns.
 func (h *History) stepFollower(ctx context.Context) bool {
 	others, _ := h.others()
-	asked := others[:min(len(others), askAtMost)]
-	answers := h.askAll(ctx, asked, msgStatus, nothing{})
+	asked := others[:min(len(others), maxQueried)]
+	answers := h.askAll(ctx, asked, msgStatus, emptyBody{})
 	apart := false
 	if s := h.whomToFollow(answers); s != nil {
 		began := time.Now()
 		h.mu.Lock()
-		h.led = began
+		h.leaderReported = began
 		h.mu.Unlock()
 		err := h.copyFrom(ctx, s.Name, 0)
-		h.cfg.Log.Debug("history is not copied any more", "from", s.Name, "err", err)
+		h.cfg.Log.Debug("replication stopped", "from", s.Name, "err", err)
 		if errors.Is(err, store.ErrNoSpace) {
-			select { // there is no more room the next moment
+			select { // the disk will still be full on an immediate retry
 			case <-time.After(h.cfg.Pulse):
 			case <-ctx.Done():
 			}
 		}
 		r, refused := errors.AsType[*refusal](err)
-		if !refused || r.Code != reasonMore || s.Role == term.Leader {
+		if !refused || r.Code != reasonFollowerAhead || s.Role == term.Leader {
 			return time.Since(began) > h.cfg.Pulse || refused && (r.Code == reasonTerm || r.Code == reasonResigned)
 		}
-		// The leader is out of reach, so nobody takes over what only this node has: it is a
-		// part of its own.
+		// The leader is unreachable, so nobody will merge the changes that only this node has. This
+		// node forms a separate side.
 		apart = true
 	}
-	waking := h.waking()
+	justResumed := h.justResumed()
 	h.mu.Lock()
-	waited, alone, gone := time.Since(h.since), h.aloneLocked(), h.free || time.Since(h.answered) > h.cfg.Lease
+	waited, alone, gone := time.Since(h.since), h.leaderlessLocked(), h.leaderResigned || time.Since(h.answered) > h.cfg.Lease
 	silent := slices.ContainsFunc(asked, func(m Member) bool {
-		return (waking || m.Name != h.last) && !slices.ContainsFunc(answers, func(s *status) bool { return s.Name == m.Name })
+		return (justResumed || m.Name != h.lastLeader) && !slices.ContainsFunc(answers, func(s *status) bool { return s.Name == m.Name })
 	})
 	h.mu.Unlock()
-	// One that is silent may be the only one that has what the last leader answered at the
-	// end. The membership tells soon whether it is dead.
-	if !gone && !h.ended(answers) || silent && (waking || alone < silentFor*h.cfg.Lease) {
+	// A silent member may have the only copy of the last writes that the previous leader confirmed.
+	// Wait: the membership protocol will soon report whether it is dead.
+	if !gone && !h.leaderSteppedDown(answers) || silent && (justResumed || alone < silentLeases*h.cfg.Lease) {
 		return false
 	}
-	// The oldest stands first, and the others in turn when it does not.
+	// The oldest member campaigns first. If it does not, the others follow in order of age.
 	self := h.self()
 	var peers []term.Peer
-	// One that still names the leader of before may not have heard that it is gone.
+	// A member that still names the previous leader may not know yet that it is gone.
 	votes := func(s *status) bool { return !s.Solo && (!apart || s.Leader == "" || s.Leader == h.cfg.Name) }
 	for _, s := range answers {
 		if votes(s) {
@@ -336,7 +335,7 @@ func (h *History) stepFollower(ctx context.Context) bool {
 		peers = nil
 	}
 	if h.cfg.Store.Fit(h.cfg.Lease) != nil && waited < 4*h.cfg.Lease && slices.ContainsFunc(answers, func(s *status) bool { return s.Fit }) {
-		return false // one whose disk takes writes stands
+		return false // let a member with a working disk campaign
 	}
 	if me := (term.Member{Self: self.Number, Promised: h.cfg.Store.Promised(), LeaderGone: true}); !me.Begins(peers) {
 		return false
@@ -344,15 +343,14 @@ func (h *History) stepFollower(ctx context.Context) bool {
 	voters := slices.DeleteFunc(slices.Clone(asked), func(m Member) bool {
 		return !slices.ContainsFunc(answers, func(s *status) bool { return s.Name == m.Name && votes(s) })
 	})
-	if err := h.campaign(ctx, voters[:min(len(voters), mostVoters-1)]); err != nil {
-		h.cfg.Log.Debug("this node does not lead", "err", err)
+	if err := h.campaign(ctx, voters[:min(len(voters), maxVoters-1)]); err != nil {
+		h.cfg.Log.Debug("campaign failed", "err", err)
 		return false
 	}
 	return true
 }
 
-// whomToFollow returns the leader, or one that follows it where this node does not
-// reach it.
+// whomToFollow returns the leader or, if this node cannot reach it, one of its direct followers.
 func (h *History) whomToFollow(answers []*status) *status {
 	if leader := bestLeader(answers); leader != nil {
 		return leader
@@ -365,9 +363,8 @@ func (h *History) whomToFollow(answers []*status) *status {
 	return nil
 }
 
-// ended reports whether the leader that this node last followed says that it leads
-// no longer.
-func (h *History) ended(answers []*status) bool {
+// leaderSteppedDown reports whether this node's last leader reports that it no longer leads.
+func (h *History) leaderSteppedDown(answers []*status) bool {
 	promised := h.cfg.Store.Promised()
 	for _, s := range answers {
 		for _, m := range h.cfg.Members() {
@@ -379,8 +376,8 @@ func (h *History) ended(answers []*status) bool {
 	return promised.Leader == h.self().Number
 }
 
-// aloneLocked returns for how long this node has followed nobody, promised nothing and
-// heard of no leader.
-func (h *History) aloneLocked() time.Duration {
-	return min(time.Since(h.since), time.Since(h.answered), time.Since(h.led))
+// leaderlessLocked returns how long this node has followed nobody, promised nothing and learned of
+// no leader.
+func (h *History) leaderlessLocked() time.Duration {
+	return min(time.Since(h.since), time.Since(h.answered), time.Since(h.leaderReported))
 }

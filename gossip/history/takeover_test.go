@@ -9,11 +9,10 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// TestLostAnswer: nobody is told that a write succeeded of which the next leader knows
-// nothing.
+// TestLostAnswer checks that no client is told that a write succeeded if the next leader lacks it.
 func TestLostAnswer(t *testing.T) {
 	c := newCluster(t, 3).start()
-	eventually(t, "one part", func() bool { return c.one(c.nodes...) })
+	eventually(t, "one part", func() bool { return c.united(c.nodes...) })
 	leader := c.find(c.nodes[0].h.status().Leader)
 	last := leader.mustPut("/k", "there")
 	leader.stop()
@@ -24,11 +23,11 @@ func TestLostAnswer(t *testing.T) {
 		}
 	}
 	next.mustPut("/k", "later")
-	if err := next.h.see(t.Context(), last); err != nil {
+	if err := next.h.awaitVisible(t.Context(), last); err != nil {
 		t.Errorf("the last write: %v", err)
 	}
 	lost := crdt.Revision(last).Add(time.Millisecond)
-	if err := next.h.see(t.Context(), int64(lost)); !errors.Is(err, store.ErrUnknownOutcome) {
+	if err := next.h.awaitVisible(t.Context(), int64(lost)); !errors.Is(err, store.ErrUnknownOutcome) {
 		t.Errorf("a write after it: %v", err)
 	}
 }

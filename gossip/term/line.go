@@ -10,27 +10,25 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// maxTerms bounds the terms that a line remembers. Whoever has none of them in
-// common with it gets the whole state.
+// maxTerms limits the terms in a [Line]. A follower that shares none of them gets a snapshot.
 const maxTerms = 1000
 
 // Start is where a term begins in a history.
 type Start struct {
 	ID
-	First    int64 // revision at which the term was opened
-	Previous int64 // last revision of what it took over from the term before
-	// Forgot says that nobody had what only memory holds: all were down.
+	First    int64 // first revision of the term
+	Previous int64 // last revision that it kept from the previous term
+	// Forgot means that the memory-only keys were lost, because all members were down.
 	Forgot bool
 }
 
-// Line is the terms that a history is made of, oldest first. It is immutable.
+// Line lists the terms of a history, oldest first. It is immutable.
 //
-// Records of one term are one leader's, in its order. So two histories are the same
-// up to the end of the last term that both have, or to where the first of them
-// left it.
+// All records of a term come from one leader, in that leader's order. So two histories are equal up
+// to their last common term, and within that term up to the point where the shorter one ends.
 type Line []Start
 
-// Open returns the line with another term at its end.
+// Open returns a copy of l with a new term appended.
 func (l Line) Open(s Start) Line {
 	keep := l
 	if len(keep) >= maxTerms {
@@ -56,8 +54,8 @@ func (l Line) UpTo(revision int64) Line {
 	return l[:n:n]
 }
 
-// Fork returns up to which revision two histories are the same, given how far each
-// has come. It reports false when they have nothing in common.
+// Fork returns the last revision that two histories have in common. aLast and bLast are their
+// newest revisions. It returns false if they share no term.
 func Fork(a Line, aLast int64, b Line, bLast int64) (revision int64, ok bool) {
 	for i, s := range slices.Backward(a) {
 		for j, t := range slices.Backward(b) {
@@ -69,7 +67,7 @@ func Fork(a Line, aLast int64, b Line, bLast int64) (revision int64, ok bool) {
 	return 0, false
 }
 
-// end returns the last revision of term i in the history, which has come to last.
+// end returns the last revision of term i in a history whose newest revision is last.
 func (l Line) end(i int, last int64) int64 {
 	if i+1 < len(l) {
 		return min(last, l[i+1].Previous)
@@ -77,8 +75,8 @@ func (l Line) end(i int, last int64) int64 {
 	return last
 }
 
-// TookOver reports whether history a goes on from the last term of b: the leader of
-// that term was left behind.
+// TookOver reports whether history a contains the last term of b and a later term. If so, the
+// leader of b's term has been replaced.
 func TookOver(a, b Line) bool {
 	if len(b) == 0 {
 		return false
@@ -92,16 +90,15 @@ func TookOver(a, b Line) bool {
 	return false
 }
 
-// Holds reports whether a revision was given out in this history, which has come to
-// last: by the leader of the term that it falls into, before the next took over.
+// Holds reports whether a revision belongs to this history, whose newest revision is last. It does
+// if the leader of its term issued it before the next term took over.
 func (l Line) Holds(revision, last int64) bool {
 	at := l.UpTo(revision)
 	i := len(at) - 1
 	return i >= 0 && crdt.Revision(revision).Node() == l[i].Leader && revision <= l.end(i, last)
 }
 
-// Forgot reports whether, after a revision, a term began without what only memory
-// holds.
+// Forgot reports whether the memory-only keys were lost in a term that began after revision.
 func (l Line) Forgot(revision int64) bool {
 	for i := len(l) - 1; i >= 0 && l[i].First > revision; i-- {
 		if l[i].Forgot {
@@ -128,10 +125,10 @@ func (l Line) Append(b []byte) []byte {
 	return b
 }
 
-// ErrMalformed reports bytes that are no line.
+// ErrMalformed reports bytes that are not a valid [Line].
 var ErrMalformed = errors.New("malformed list of terms")
 
-// DecodeLine decodes what [Line.Append] wrote, all of b.
+// DecodeLine decodes the output of [Line.Append], which must fill all of b.
 func DecodeLine(b []byte) (Line, error) {
 	number := func(limit uint64) uint64 {
 		u, n := binary.Uvarint(b)
@@ -154,7 +151,7 @@ func DecodeLine(b []byte) (Line, error) {
 		}
 		flags := number(math.MaxUint64 - 1)
 		if b == nil {
-			return nil, fmt.Errorf("decode line: %w: a number", ErrMalformed)
+			return nil, fmt.Errorf("decode line: %w: invalid number", ErrMalformed)
 		}
 		s.Forgot = flags&1 != 0
 		l = append(l, s)

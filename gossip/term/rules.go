@@ -6,7 +6,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// Role is what a member does in the newest term that it has promised to follow.
+// Role is a member's role in the newest term that it has promised to follow.
 type Role int
 
 // The roles of a member.
@@ -19,36 +19,36 @@ const (
 // String returns the role as one word.
 func (r Role) String() string { return [...]string{"follower", "candidate", "leader"}[r] }
 
-// Member is this node as the rules see it.
+// Member is the state of this node that the rules depend on.
 type Member struct {
 	Self     crdt.NodeNumber
-	Promised ID // newest term that it has promised to follow, its own included; kept on disk
+	Promised ID // newest term that it has promised to follow, possibly its own; stored on disk
 	Role     Role
-	// Members of the term that it leads; as a candidate, who has promised. This node
-	// is among them.
+	// Members lists the members of a leader's term, or the members that have promised to follow a
+	// candidate. It includes this node.
 	Members []crdt.NodeNumber
-	// LeaderGone says of a follower that the leader of Promised leads no longer: it
-	// said so, or this node has not heard of it for as long as its lease may last.
+	// LeaderGone is set on a follower if the leader of Promised has resigned, or has been silent
+	// for longer than its lease can last.
 	LeaderGone bool
 }
 
 // Peer is another member that this node reaches, directly or through others.
 type Peer struct {
 	Number   crdt.NodeNumber
-	Older    bool // than this node
+	Older    bool // it has run longer than this node
 	Promised ID   // newest term that it is known to have promised to follow
 }
 
-// Begins reports whether this node is to begin a term, as a candidate. Alive are the
-// others that it reaches.
+// Begins reports whether this node should campaign for a new term. alive lists the other members
+// that it can reach.
 //
-// The oldest member leads. A leader begins anew whenever the members are others than
-// those of its term, and a leader or candidate when a member follows a later term.
+// The oldest member leads. A leader starts a new term whenever the reachable members differ from
+// those of its term. A leader or candidate also starts one if a member follows a later term.
 func (m *Member) Begins(alive []Peer) bool {
 	refused := slices.ContainsFunc(alive, func(p Peer) bool { return p.Promised.Compare(m.Promised) > 0 })
 	switch m.Role {
 	case Leader:
-		return refused || !m.leads(alive)
+		return refused || !m.hasExactly(alive)
 	case Candidate:
 		return refused
 	}
@@ -58,12 +58,12 @@ func (m *Member) Begins(alive []Peer) bool {
 	return m.Promised.IsZero() || m.Promised.Leader == m.Self || m.LeaderGone
 }
 
-// leads reports whether the members of the term are those that are alive.
-func (m *Member) leads(alive []Peer) bool {
+// hasExactly reports whether the members of the term are exactly this node and alive.
+func (m *Member) hasExactly(alive []Peer) bool {
 	return len(alive)+1 == len(m.Members) && !slices.ContainsFunc(alive, func(p Peer) bool { return !slices.Contains(m.Members, p.Number) })
 }
 
-// Next returns the term that this node begins: after all that it knows of.
+// Next returns the term for this node's campaign, which is later than all terms it knows.
 func (m *Member) Next(alive []Peer) ID {
 	newest := m.Promised
 	for _, p := range alive {
@@ -74,11 +74,11 @@ func (m *Member) Next(alive []Peer) ID {
 	return newest.After(m.Self)
 }
 
-// Promises reports whether this node may promise to follow no term before id. Older
-// says that the candidate is older than this node.
+// Promises reports whether this node may promise not to follow any term before id. older means that
+// the candidate has run longer than this node.
 //
-// It refuses while the leader that it follows lives. Asked again for the same term it
-// answers the same.
+// A member refuses while its leader is alive. A repeated request for the same term gets the same
+// answer.
 func (m *Member) Promises(id ID, older bool) bool {
 	switch {
 	case id.Compare(m.Promised) <= 0:
@@ -86,11 +86,11 @@ func (m *Member) Promises(id ID, older bool) bool {
 	case m.Promised.IsZero(), m.Promised.Leader == id.Leader:
 		return true
 	case m.Promised.Leader == m.Self:
-		return m.Role == Follower || m.Role == Candidate && older // the younger gives way
+		return m.Role == Follower || m.Role == Candidate && older // the younger candidate yields
 	}
 	return m.LeaderGone
 }
 
-// Opens reports whether a candidate may open its term: everyone that it reaches has
-// promised to follow it.
-func (m *Member) Opens(alive []Peer) bool { return m.Role == Candidate && m.leads(alive) }
+// Opens reports whether a candidate may open its term: every member that it can reach has promised
+// to follow it.
+func (m *Member) Opens(alive []Peer) bool { return m.Role == Candidate && m.hasExactly(alive) }
