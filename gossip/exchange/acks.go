@@ -9,59 +9,58 @@ import (
 	"github.com/mootkube/moot/gossip/wake"
 )
 
-// Counts count how local writes were acknowledged.
+// Counts reports how local writes were acknowledged.
 type Counts struct {
-	Peer       uint64 `json:"peer"`       // a peer had it on disk
-	Alone      uint64 `json:"alone"`      // no peer was live, or every live one had been passed over
-	TimedOut   uint64 `json:"timedOut"`   // no live peer answered in time
-	PassedOver uint64 `json:"passedOver"` // times a live peer did not answer in time
+	Peer       uint64 `json:"peer"`       // confirmed by a peer
+	Alone      uint64 `json:"alone"`      // local only: no peer was live, or all live peers were slow
+	TimedOut   uint64 `json:"timedOut"`   // local only: no live peer answered in time
+	PassedOver uint64 `json:"passedOver"` // how often a live peer was marked as slow
 }
 
-// Acks holds back the answers to local writes until a peer has them on
-// disk. A writer waits for the first live peer only, for so long, and not at
-// all when there is none. A peer that let a write wait for too long is not
-// waited for again before it has caught up.
+// Acks delays the response to a local write until a peer has the write on disk. A write waits only
+// for the first live peer, and at most for a fixed time. It does not wait if no peer is live. A
+// peer that lets a write time out is skipped until it has caught up.
 type Acks struct {
 	wait time.Duration
 	news wake.Signal
 
-	mu     sync.Mutex
-	closed bool
-	held   []held // in order of revision and of time
-	peers  map[string]*acker
-	counts Counts
+	mu      sync.Mutex
+	closed  bool
+	waiting []waitingWrite // sorted by revision and by deadline
+	peers   map[string]*peerState
+	counts  Counts
 }
 
-type held struct {
+type waitingWrite struct {
 	rev      int64
 	deadline time.Time
 	release  func()
 }
 
-// acker is a peer that tails this node.
-type acker struct {
-	streams int
-	acked   int64
-	live    bool
-	slow    bool // passed over; until it has caught up with owes
-	owes    int64
+// peerState tracks a peer that streams changes from this node.
+type peerState struct {
+	streams   int
+	acked     int64
+	live      bool
+	slow      bool // skipped until acked reaches catchUpTo
+	catchUpTo int64
 }
 
 func newAcks(wait time.Duration) *Acks {
-	return &Acks{wait: wait, news: wake.New(), peers: make(map[string]*acker)}
+	return &Acks{wait: wait, news: wake.New(), peers: make(map[string]*peerState)}
 }
 
-// Hold calls release when revision rev counts as acknowledged.
+// Hold calls release once revision rev is acknowledged or is no longer worth waiting for.
 func (q *Acks) Hold(rev int64, release func()) {
 	q.mu.Lock()
 	switch {
 	case q.closed || !q.waitableLocked():
 		q.counts.Alone++
-	case q.bestLocked() >= rev:
+	case q.maxAckedLocked() >= rev:
 		q.counts.Peer++
 	default:
-		q.held = append(q.held, held{rev: rev, deadline: time.Now().Add(q.wait), release: release})
-		if len(q.held) == 1 {
+		q.waiting = append(q.waiting, waitingWrite{rev: rev, deadline: time.Now().Add(q.wait), release: release})
+		if len(q.waiting) == 1 {
 			q.news.Fire()
 		}
 		release = nil
@@ -82,8 +81,8 @@ func (q *Acks) waitableLocked() bool {
 	return false
 }
 
-// bestLocked is the newest revision that some peer has on disk.
-func (q *Acks) bestLocked() int64 {
+// maxAckedLocked returns the newest revision that any peer has on disk.
+func (q *Acks) maxAckedLocked() int64 {
 	best := int64(0)
 	for _, p := range q.peers {
 		best = max(best, p.acked)
@@ -91,13 +90,13 @@ func (q *Acks) bestLocked() int64 {
 	return best
 }
 
-// attach notes that a peer tails this node, from now until detach is called.
+// attach registers a stream to a peer until detach is called.
 func (q *Acks) attach(name string) (detach func()) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	p, ok := q.peers[name]
 	if !ok {
-		p = &acker{live: true}
+		p = &peerState{live: true}
 		q.peers[name] = p
 	}
 	p.streams++
@@ -106,24 +105,24 @@ func (q *Acks) attach(name string) (detach func()) {
 		if p.streams--; p.streams == 0 {
 			delete(q.peers, name)
 		}
-		release := q.settleLocked()
+		release := q.releaseIfAloneLocked()
 		q.mu.Unlock()
 		release()
 	}
 }
 
-// Judge notes which peers are live.
+// Judge sets which peers are live.
 func (q *Acks) Judge(live map[string]bool) {
 	q.mu.Lock()
 	for name, p := range q.peers {
 		p.live = live[name]
 	}
-	release := q.settleLocked()
+	release := q.releaseIfAloneLocked()
 	q.mu.Unlock()
 	release()
 }
 
-// ack notes that a peer has everything up to rev on disk.
+// ack records that a peer has everything up to rev on disk.
 func (q *Acks) ack(name string, rev int64) {
 	q.mu.Lock()
 	p, ok := q.peers[name]
@@ -132,11 +131,11 @@ func (q *Acks) ack(name string, rev int64) {
 		return
 	}
 	p.acked = rev
-	if p.slow && rev >= p.owes {
+	if p.slow && rev >= p.catchUpTo {
 		p.slow = false
 	}
 	n := 0
-	for n < len(q.held) && q.held[n].rev <= rev {
+	for n < len(q.waiting) && q.waiting[n].rev <= rev {
 		n++
 	}
 	q.counts.Peer += uint64(n)
@@ -145,23 +144,23 @@ func (q *Acks) ack(name string, rev int64) {
 	release()
 }
 
-// settleLocked gives up on all writers when no peer is worth waiting for.
-func (q *Acks) settleLocked() (release func()) {
-	if len(q.held) == 0 || q.waitableLocked() {
+// releaseIfAloneLocked removes all waiting writes if no peer is worth waiting for.
+func (q *Acks) releaseIfAloneLocked() (release func()) {
+	if len(q.waiting) == 0 || q.waitableLocked() {
 		return func() {}
 	}
-	q.counts.Alone += uint64(len(q.held))
-	return q.takeLocked(len(q.held))
+	q.counts.Alone += uint64(len(q.waiting))
+	return q.takeLocked(len(q.waiting))
 }
 
-// takeLocked takes the first n writers out of the queue. The caller calls
-// release once it has let go of the lock.
+// takeLocked removes the first n writes from the queue. The caller must call release after
+// unlocking.
 func (q *Acks) takeLocked(n int) (release func()) {
 	if n == 0 {
 		return func() {}
 	}
-	taken := slices.Clone(q.held[:n]) // so that the queue does not hold on to them
-	q.held = slices.Delete(q.held, 0, n)
+	taken := slices.Clone(q.waiting[:n]) // copied, because Delete clears the elements
+	q.waiting = slices.Delete(q.waiting, 0, n)
 	return func() {
 		for _, h := range taken {
 			h.release()
@@ -169,28 +168,28 @@ func (q *Acks) takeLocked(n int) (release func()) {
 	}
 }
 
-// expire gives up on the writers that have waited for long enough, and returns
-// when the next will have.
+// expire releases the writes that have timed out. It returns the time until the next timeout, or a
+// negative value if no write is waiting.
 func (q *Acks) expire(now time.Time) time.Duration {
 	q.mu.Lock()
 	n := 0
-	for n < len(q.held) && !now.Before(q.held[n].deadline) {
+	for n < len(q.waiting) && !now.Before(q.waiting[n].deadline) {
 		n++
 	}
 	if n > 0 {
 		q.counts.TimedOut += uint64(n)
 		for _, p := range q.peers {
-			if p.live && !p.slow && p.acked < q.held[n-1].rev {
-				p.slow, p.owes = true, q.held[n-1].rev
+			if p.live && !p.slow && p.acked < q.waiting[n-1].rev {
+				p.slow, p.catchUpTo = true, q.waiting[n-1].rev
 				q.counts.PassedOver++
 			}
 		}
 	}
 	release := q.takeLocked(n)
-	rest := q.settleLocked()
+	rest := q.releaseIfAloneLocked()
 	next := time.Duration(-1)
-	if len(q.held) > 0 {
-		next = q.held[0].deadline.Sub(now)
+	if len(q.waiting) > 0 {
+		next = q.waiting[0].deadline.Sub(now)
 	}
 	q.mu.Unlock()
 	release()
@@ -198,7 +197,7 @@ func (q *Acks) expire(now time.Time) time.Duration {
 	return next
 }
 
-// Run gives up on writers in time.
+// Run releases writes that time out, until ctx ends.
 func (q *Acks) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -216,12 +215,12 @@ func (q *Acks) Run(ctx context.Context) error {
 	}
 }
 
-// Close releases all writers, now and from now on.
+// Close releases all waiting writes. Later writes do not wait.
 func (q *Acks) Close() {
 	q.mu.Lock()
 	q.closed = true
-	q.counts.Alone += uint64(len(q.held))
-	release := q.takeLocked(len(q.held))
+	q.counts.Alone += uint64(len(q.waiting))
+	release := q.takeLocked(len(q.waiting))
 	q.mu.Unlock()
 	release()
 }

@@ -1,22 +1,22 @@
-// Package exchange has members take over each other's changes where they do not share one
-// history: parts of a cluster that meet again, and members of a version before shared
-// histories. Each replica merges what comes.
+// Package exchange replicates changes between members that do not share one history: the sides of a
+// partition that has healed, and members whose version predates the shared history. Each replica
+// merges the changes that it receives.
 //
 // # Data flow
 //
-// Package gossip has a stream between each two members. The one that takes over says what
-// it has, as a version vector. The other one gives what that lacks, in the order in which
-// it was applied there, and goes on live. Each acknowledges what is on its disk; the
-// first acknowledgement of a peer releases the writer that waits for it, where members
-// number their changes themselves.
+// Package gossip opens a stream between every two members. The receiver ([Inbound]) sends its
+// version vector. The sender ([Outbound]) sends the missing changes in the order in which it
+// applied them, and then keeps sending new ones. The receiver acknowledges changes once they are on
+// its disk. If members assign their own revisions, the first acknowledgement from a peer releases
+// the write that waits for it ([Acks]).
 //
-// Large values that came from a third member are named first, and sent if nobody else is
-// sending them.
+// A large value that came from a third member is announced first. It is sent only if the receiver
+// is not already getting it from someone else.
 //
 // # Goroutines
 //
-// [Inbound.Run] and [Outbound.Run] own those of one stream, [Acks.Run] the one that lets writers
-// go whom no peer answers.
+// [Inbound.Run] and [Outbound.Run] own the goroutines of one stream. [Acks.Run] releases writes
+// that no peer acknowledges in time.
 package exchange
 
 import (
@@ -28,56 +28,55 @@ import (
 	"github.com/mootkube/moot/gossip/wake"
 )
 
-// Replica is where changes come from and go to.
+// Replica is the local store, which provides and applies changes.
 type Replica interface {
-	// Origin is the incarnation of the durable changes.
+	// Origin returns the origin of this replica's durable changes.
 	Origin() crdt.Origin
-	// Vector says which changes have been applied. It is not to be changed.
+	// Vector returns the version vector of the applied changes. Do not modify it.
 	Vector() crdt.Vector
-	// Apply applies a peer's changes, in its order, and joins upTo, unless nil,
-	// into the vector. They are durable when it returns.
+	// Apply applies a peer's changes in order and joins upTo, if it is not nil, into the version
+	// vector. The changes are durable when it returns.
 	Apply(ctx context.Context, records []*crdt.Record, upTo crdt.Vector) error
-	// ApplyStale is Apply where what one origin wrote is stale, see [Members].
+	// ApplyStale is like Apply, but treats the changes of one origin as stale. See [Members].
 	ApplyStale(ctx context.Context, records []*crdt.Record, upTo crdt.Vector, of crdt.Origin) error
-	// Tail delivers what have lacks, in the order of this replica, and goes on
-	// live. Delay says how long a change of an origin may wait for the peer to
-	// get it from elsewhere. It fails with [store.ErrForgotten] when have lacks
-	// what this replica has forgotten, unless it is merged: see [store.Store.TailToMerge].
+	// Tail streams the changes that have lacks, in this replica's order, and then new changes.
+	// delay returns how long to hold back a change of an origin, so that the peer can get it
+	// elsewhere. Tail returns [store.ErrForgotten] if have lacks deletes that this replica has
+	// forgotten, unless merged is set: see [store.Store.TailToMerge].
 	Tail(ctx context.Context, have crdt.Vector, merged bool, delay func(crdt.Origin) time.Duration) (Tail, error)
 }
 
-// Tail is one reader of a replica's changes. Its methods but Acked belong to
-// one goroutine.
+// Tail reads a replica's changes. All methods except Acked must be called from one goroutine.
 type Tail interface {
 	// Next waits for the next frame. Its records are shared: do not change them.
 	Next(ctx context.Context) (store.Frame, error)
-	// Acked says what the peer includes, so that it is not sent.
+	// Acked reports the peer's version vector, so that those changes are not sent.
 	Acked(crdt.Vector)
 	Close()
 }
 
-// Members knows from whom this node takes over changes.
+// Members decides from which members this node merges changes.
 type Members interface {
-	// Takes reports whether it takes over those of a member, and returns a channel that is
-	// closed when that may have changed.
+	// Takes reports whether this node merges the changes of a member. The channel is closed when
+	// the answer may have changed.
 	Takes(name string) (bool, <-chan struct{})
-	// Stale reports whether the next term took over from a member's without it. What the
-	// member has written itself and sent by now was never answered, if this node lacks it.
+	// Stale reports whether a newer term has replaced the member's term without that member. If so,
+	// any of the member's own writes that this node lacks were never confirmed to a client.
 	Stale(ctx context.Context, name string) (bool, error)
 }
 
-// Exchange is this node's part in the exchange.
+// Exchange is the state that all streams of this node share.
 type Exchange struct {
 	Acks     *Acks
-	Advanced wake.All // when more was applied here, or given
+	Advanced wake.All // fires when changes were applied or sent
 
-	store   Replica
-	members Members
-	claims  claims
-	bulk    chan struct{} // held by the one stream that catches up on much
+	store        Replica
+	members      Members
+	reservations reservations
+	bulk         chan struct{} // semaphore: only one stream at a time does a large catch-up
 }
 
-// New returns an exchange for a replica. Writers wait for a peer for so long.
+// New returns an Exchange for a replica. wait limits how long a write waits for a peer.
 func New(r Replica, members Members, wait time.Duration) *Exchange {
 	return &Exchange{Acks: newAcks(wait), store: r, members: members, bulk: make(chan struct{}, 1)}
 }
@@ -85,19 +84,19 @@ func New(r Replica, members Members, wait time.Duration) *Exchange {
 // Peer is the other end of a stream.
 type Peer struct {
 	Name   string
-	Origin crdt.Origin // of what it writes itself
+	Origin crdt.Origin // origin of the peer's own writes
 	Link   Link
-	// Send sends a whole message, waiting for the network.
+	// Send sends one message. It blocks on the network.
 	Send func(message []byte) error
 }
 
-// Link is told what becomes known of a peer.
+// Link receives progress reports about a peer.
 type Link interface {
-	// Learn notes what the peer includes.
+	// Learn records changes that the peer is known to have.
 	Learn(crdt.Vector)
-	// Applied counts parts with changes of the peer that have been applied.
-	Applied(parts uint64)
-	// Pause says that this node reads no further for now, for reasons of its own.
+	// Applied counts batches of the peer's changes that were applied.
+	Applied(batches uint64)
+	// Pause reports that this node has stopped or resumed reading for a local reason.
 	Pause(bool)
 }
 
@@ -112,11 +111,11 @@ func Distance(have, v crdt.Vector) uint64 {
 	return n
 }
 
-// News returns what of v is not in told.
-func News(told, v crdt.Vector) crdt.Vector {
+// News returns the entries of v that are newer than those in known.
+func News(known, v crdt.Vector) crdt.Vector {
 	news := crdt.Vector{}
 	for o, seq := range v {
-		if told[o] < seq {
+		if known[o] < seq {
 			news[o] = seq
 		}
 	}

@@ -15,43 +15,43 @@ import (
 )
 
 const (
-	haveEvery   = RelayDelay / 3   // soon enough that the peer need not send what came from elsewhere
-	bulkChanges = 1000             // beyond it a catch-up is done with one peer at a time
-	bulkSilence = 10 * time.Second // of changes, after which the next may begin too
+	ackDelay    = RelayDelay / 3   // early enough that the peer does not relay changes that came from elsewhere
+	bulkChanges = 1000             // a larger catch-up uses one peer at a time
+	bulkSilence = 10 * time.Second // after this time without changes, the next catch-up may start too
 	applyBytes  = 4 << 20
 )
 
-// ErrCopied: this node has the peer's changes in another way.
+// ErrCopied ends a stream because this node gets the peer's changes through the shared history.
 var ErrCopied = errors.New("changes come through the shared history")
 
-// ApplyError is why a change of the peer is not taken over, which the peer cannot help.
+// ApplyError means that this node did not apply a change, through no fault of the peer.
 type ApplyError struct{ Err error }
 
 func (e *ApplyError) Error() string { return e.Err.Error() }
 func (e *ApplyError) Unwrap() error { return e.Err }
 
-// Inbound is the end of a stream on which this node takes over a peer's changes.
+// Inbound is the end of a stream that receives a peer's changes.
 type Inbound struct {
-	x      *Exchange
-	peer   Peer
-	queue  *partQueue
-	landed wake.Signal // there is something to acknowledge
+	x       *Exchange
+	peer    Peer
+	queue   *batchQueue
+	applied wake.Signal // fires when there is something to acknowledge
 
-	told crdt.Vector // what the peer has been told that this node has
-	last ack         // the last one sent, without its vector
+	reported crdt.Vector // the version vector last reported to the peer
+	last     ack         // the last ack sent, without its version vector
 
-	mu    sync.Mutex
-	parts uint64 // that are on disk here
-	upTo  int64  // revision of the peer that is on disk here
+	mu      sync.Mutex
+	batches uint64 // batches that are on disk here
+	upTo    int64  // newest revision of the peer that is on disk here
 }
 
-// Inbound returns the end on which this node takes over what the peer has.
+// Inbound returns the receiving end of a stream with a peer.
 func (x *Exchange) Inbound(p Peer) *Inbound {
-	return &Inbound{x: x, peer: p, queue: newPartQueue(windowBytes), landed: wake.New()}
+	return &Inbound{x: x, peer: p, queue: newBatchQueue(windowBytes), applied: wake.New()}
 }
 
-// Run takes over changes until ctx ends, the stream fails or there is nothing more to take
-// over on it. Goal is what the peer had at first.
+// Run applies the peer's changes until ctx ends, the stream fails or this node stops merging from
+// the peer. goal is the peer's version vector at the start of the stream.
 func (in *Inbound) Run(ctx context.Context, goal crdt.Vector) error {
 	defer in.queue.close()
 	done, err := in.begin(ctx, goal)
@@ -62,29 +62,29 @@ func (in *Inbound) Run(ctx context.Context, goal crdt.Vector) error {
 	g, ctx := errgroup.WithContext(ctx)
 	stop := context.AfterFunc(ctx, in.queue.close)
 	defer stop()
-	g.Go(func() error { return in.tell(ctx) })
+	g.Go(func() error { return in.sendAcks(ctx) })
 	g.Go(func() error { return in.untilCopied(ctx) })
 	g.Go(func() error { return in.apply(ctx, goal, done) })
 	return g.Wait()
 }
 
-// Receive takes in a message of the peer. It waits while much is to be applied.
+// Receive handles a message from the peer. It blocks while the queue is full.
 func (in *Inbound) Receive(ctx context.Context, k wire.Kind, body []byte) error {
 	if k != msgRecords && k != msgAnnounce {
 		return fmt.Errorf("%w: unexpected message %d", wire.ErrMalformed, k)
 	}
-	part, err := decodeRecords(k, body)
+	batch, err := decodeRecords(k, body)
 	if err != nil {
 		return err
 	}
 	in.peer.Link.Pause(true)
 	defer in.peer.Link.Pause(false)
-	return in.queue.put(ctx, part, len(body))
+	return in.queue.put(ctx, batch, len(body))
 }
 
-// begin says from where on to send, once this node takes over what the peer has. When
-// much is missing, it first waits until no other stream is catching up, so that it all
-// comes once; done is to be called when this one has, or gets nothing.
+// begin waits until this node merges from the peer, and then tells the peer where to start. If many
+// changes are missing, it first waits until no other stream is catching up, so that they are
+// transferred only once. Call done when this stream has caught up or is stalled.
 func (in *Inbound) begin(ctx context.Context, goal crdt.Vector) (done func(), err error) {
 	for {
 		takes, changed := in.x.members.Takes(in.peer.Name)
@@ -113,8 +113,8 @@ func (in *Inbound) begin(ctx context.Context, goal crdt.Vector) (done func(), er
 	return done, nil
 }
 
-// untilCopied ends the stream when there is nothing more to take over on it. The next
-// one is there to hear whether the peer lives.
+// untilCopied ends the stream when this node stops merging from the peer. The next stream then only
+// shows whether the peer is alive.
 func (in *Inbound) untilCopied(ctx context.Context) error {
 	for {
 		takes, changed := in.x.members.Takes(in.peer.Name)
@@ -129,14 +129,14 @@ func (in *Inbound) untilCopied(ctx context.Context) error {
 	}
 }
 
-// apply applies what has arrived, all of it at once.
+// apply applies the queued batches, several at a time.
 func (in *Inbound) apply(ctx context.Context, goal crdt.Vector, done func()) error {
 	x := in.x
 	stuck := time.AfterFunc(bulkSilence, done)
 	defer stuck.Stop()
-	stale := true // until the peer says otherwise, which it may at any time
+	stale := true // the peer's status is checked before each write until it is not stale
 	for {
-		parts, err := in.queue.take(ctx, applyBytes)
+		batches, err := in.queue.take(ctx, applyBytes)
 		if err != nil {
 			return err
 		}
@@ -145,32 +145,32 @@ func (in *Inbound) apply(ctx context.Context, goal crdt.Vector, done func()) err
 				return err
 			}
 		}
-		batch := batch{}
-		for _, p := range parts {
+		write := write{}
+		for _, p := range batches {
 			if len(p.Large) > 0 {
-				if err := in.fetch(ctx, p, &batch); err != nil {
+				if err := in.fetch(ctx, p, &write); err != nil {
 					return err
 				}
 			}
-			batch.add(p)
+			write.add(p)
 		}
 		if stale {
-			err = x.store.ApplyStale(ctx, batch.records, batch.upTo, in.peer.Origin)
+			err = x.store.ApplyStale(ctx, write.records, write.upTo, in.peer.Origin)
 		} else {
-			err = x.store.Apply(ctx, batch.records, batch.upTo)
+			err = x.store.Apply(ctx, write.records, write.upTo)
 		}
-		x.claims.release(batch.claimed)
+		x.reservations.release(write.reserved)
 		if err != nil {
 			return &ApplyError{fmt.Errorf("apply changes from %s: %w", in.peer.Name, err)}
 		}
-		in.peer.Link.Learn(batch.upTo)
-		in.peer.Link.Applied(batch.parts)
+		in.peer.Link.Learn(write.upTo)
+		in.peer.Link.Applied(write.batches)
 		in.mu.Lock()
-		in.parts += batch.parts
-		in.upTo = max(in.upTo, batch.revision)
+		in.batches += write.batches
+		in.upTo = max(in.upTo, write.revision)
 		in.mu.Unlock()
 		x.Advanced.Fire()
-		in.landed.Fire()
+		in.applied.Fire()
 		stuck.Reset(bulkSilence)
 		if goal != nil && x.store.Vector().Includes(goal) {
 			goal = nil
@@ -179,17 +179,17 @@ func (in *Inbound) apply(ctx context.Context, goal crdt.Vector, done func()) err
 	}
 }
 
-// batch is what is applied at once.
-type batch struct {
+// write collects the batches that are applied in one store write.
+type write struct {
 	records  []*crdt.Record
 	upTo     crdt.Vector
 	revision int64
-	parts    uint64
-	claimed  []crdt.Dot
+	batches  uint64
+	reserved []crdt.Dot
 }
 
-func (b *batch) add(p *records) {
-	b.parts++
+func (b *write) add(p *records) {
+	b.batches++
 	for _, r := range p.Records {
 		if r != nil {
 			b.records = append(b.records, r)
@@ -207,21 +207,22 @@ func (b *batch) add(p *records) {
 	b.revision = max(b.revision, p.Revision)
 }
 
-// tell acknowledges what is on disk here, at once if it came on this stream.
-func (in *Inbound) tell(ctx context.Context) error {
+// sendAcks acknowledges changes that are on disk here. Changes from this stream are acknowledged
+// immediately, others after ackDelay.
+func (in *Inbound) sendAcks(ctx context.Context) error {
 	advanced, cancel := in.x.Advanced.Add()
 	defer cancel()
 	for {
 		select {
-		case <-in.landed:
+		case <-in.applied:
 		case <-ctx.Done():
 			return nil
 		case <-advanced:
-			select { // more is likely to follow at once
-			case <-in.landed:
+			select { // more changes are likely to follow
+			case <-in.applied:
 			case <-ctx.Done():
 				return nil
-			case <-time.After(haveEvery):
+			case <-time.After(ackDelay):
 			}
 		}
 		if err := in.acknowledge(); err != nil {
@@ -230,21 +231,21 @@ func (in *Inbound) tell(ctx context.Context) error {
 	}
 }
 
-// acknowledge tells what is on disk here: the peer's revision, and what changed in the
-// vector since it was last told. It tells nothing twice.
+// acknowledge sends the newest revision of the peer that is on disk here, and the entries of the
+// version vector that changed since the last ack. It sends nothing if nothing changed.
 func (in *Inbound) acknowledge() error {
 	in.mu.Lock()
-	m := ack{Parts: in.parts, Revision: in.upTo}
+	m := ack{Batches: in.batches, Revision: in.upTo}
 	in.mu.Unlock()
-	news := News(in.told, in.x.store.Vector())
-	if in.told != nil && len(news) == 0 && m.Parts == in.last.Parts && m.Revision == in.last.Revision {
+	news := News(in.reported, in.x.store.Vector())
+	if in.reported != nil && len(news) == 0 && m.Batches == in.last.Batches && m.Revision == in.last.Revision {
 		return nil
 	}
 	in.last = m
-	if in.told == nil {
-		in.told = crdt.Vector{}
+	if in.reported == nil {
+		in.reported = crdt.Vector{}
 	}
-	in.told.Join(news)
+	in.reported.Join(news)
 	m.Vector = news
 	return in.peer.Send(wire.Message(msgAck, m.append))
 }

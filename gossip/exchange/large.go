@@ -12,17 +12,17 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// A large value that came from elsewhere is announced before it is sent: the
-// peer may have it already, or be getting it from another. It asks for those it
-// wants, and the stream goes on once it has them, so the order stays.
+// A large value from another origin is announced before it is sent, because the peer may already
+// have it or be fetching it elsewhere. The peer pulls the values that it wants. The stream
+// continues only after that, which preserves the order.
 const (
-	largeBytes  = 16 << 10
-	claimFor    = 2 * time.Second
-	pullTimeout = 20 * time.Second
+	largeBytes     = 16 << 10
+	reservationTTL = 2 * time.Second
+	pullTimeout    = 20 * time.Second
 )
 
-// withhold takes the large records out of p and announces them. A record that
-// came of a join is not announced: its dot does not say all that is in it.
+// withhold replaces the large records in p by announcements and returns them. A joined record is
+// never announced, because its dot does not describe all of its content.
 func (p *records) withhold(own crdt.Origin) []*crdt.Record {
 	var out []*crdt.Record
 	for i, r := range p.Records {
@@ -30,7 +30,7 @@ func (p *records) withhold(own crdt.Origin) []*crdt.Record {
 			continue
 		}
 		if out == nil {
-			p.Records = append([]*crdt.Record(nil), p.Records...) // it is the tail's
+			p.Records = append([]*crdt.Record(nil), p.Records...) // the slice belongs to the tail
 		}
 		out = append(out, r)
 		p.Large = append(p.Large, large{Index: i, Dot: r.Dot})
@@ -48,7 +48,7 @@ func (out *Outbound) answerPull(ctx context.Context, announced []large, withheld
 	select {
 	case m = <-out.pulls:
 	case <-timeout.C:
-		return errors.New("the peer does not say which large values it wants")
+		return errors.New("timed out waiting for the peer to request large values")
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -63,54 +63,54 @@ func (out *Outbound) answerPull(ctx context.Context, announced []large, withheld
 	for _, i := range m.Want {
 		r, ok := byIndex[i]
 		if !ok {
-			return fmt.Errorf("%w: pull of what was not announced", wire.ErrMalformed)
+			return fmt.Errorf("%w: pull of a record that was not announced", wire.ErrMalformed)
 		}
 		delete(byIndex, i)
 		p.Records = append(p.Records, r)
 	}
 	return out.sendRecords(&p, func(size int) error {
-		out.flight.follow(size)
+		out.window.force(size)
 		return nil
 	})
 }
 
 // fetch gets the announced records of p that this node lacks.
-func (in *Inbound) fetch(ctx context.Context, p *records, b *batch) error {
+func (in *Inbound) fetch(ctx context.Context, p *records, b *write) error {
 	var want []int
 	for _, l := range p.Large {
-		// One that holds claims waits for none, or two streams could wait for
-		// each other.
-		mine, err := in.x.claim(ctx, l.Dot, len(b.claimed) == 0)
+		// A stream that already has reservations must not wait for another one. Otherwise two
+		// streams could deadlock.
+		mine, err := in.x.reserve(ctx, l.Dot, len(b.reserved) == 0)
 		if err != nil {
 			return err
 		}
 		if mine {
 			want = append(want, l.Index)
-			b.claimed = append(b.claimed, l.Dot)
+			b.reserved = append(b.reserved, l.Dot)
 		}
 	}
 	m := pull{Want: want}
 	if err := in.peer.Send(wire.Message(msgPull, m.append)); err != nil || len(want) == 0 {
 		return err
 	}
-	parts, err := in.queue.take(ctx, 1)
+	batches, err := in.queue.take(ctx, 1)
 	if err != nil {
 		return err
 	}
-	answer := parts[0]
+	answer := batches[0]
 	if len(answer.Records) != len(want) || answer.Last || len(answer.Large) > 0 {
-		return fmt.Errorf("%w: answer to a pull", wire.ErrMalformed)
+		return fmt.Errorf("%w: invalid answer to a pull", wire.ErrMalformed)
 	}
 	for i, at := range want {
 		p.Records[at] = answer.Records[i]
 	}
-	b.parts++
+	b.batches++
 	return nil
 }
 
-// claim reports whether the caller is to get the change d. While another stream
-// is getting it, it waits if it may.
-func (x *Exchange) claim(ctx context.Context, d crdt.Dot, wait bool) (bool, error) {
+// reserve reports whether the caller should fetch the change d. If another stream is fetching it
+// and wait is true, reserve waits for the outcome.
+func (x *Exchange) reserve(ctx context.Context, d crdt.Dot, wait bool) (bool, error) {
 	advanced, cancel := x.Advanced.Add()
 	defer cancel()
 	for {
@@ -118,7 +118,7 @@ func (x *Exchange) claim(ctx context.Context, d crdt.Dot, wait bool) (bool, erro
 			return false, nil
 		}
 		now := time.Now()
-		until, taken := x.claims.take(d, now)
+		until, taken := x.reservations.take(d, now)
 		if taken || !wait {
 			return true, nil
 		}
@@ -135,31 +135,31 @@ func (x *Exchange) claim(ctx context.Context, d crdt.Dot, wait bool) (bool, erro
 	}
 }
 
-// claims says which large changes are being got, so that each is got once. A
-// claim ends by itself, in case the stream that holds it is stuck.
-type claims struct {
-	mu   sync.Mutex
-	till map[crdt.Dot]time.Time
+// reservations tracks the large changes that are being fetched, so that each is fetched only once.
+// A reservation expires, in case its stream is stuck.
+type reservations struct {
+	mu      sync.Mutex
+	expires map[crdt.Dot]time.Time
 }
 
-func (c *claims) take(d crdt.Dot, now time.Time) (until time.Time, taken bool) {
+func (c *reservations) take(d crdt.Dot, now time.Time) (until time.Time, taken bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if until, ok := c.till[d]; ok && now.Before(until) {
+	if until, ok := c.expires[d]; ok && now.Before(until) {
 		return until, false
 	}
-	if c.till == nil {
-		c.till = make(map[crdt.Dot]time.Time)
+	if c.expires == nil {
+		c.expires = make(map[crdt.Dot]time.Time)
 	}
-	maps.DeleteFunc(c.till, func(_ crdt.Dot, until time.Time) bool { return !now.Before(until) })
-	c.till[d] = now.Add(claimFor)
+	maps.DeleteFunc(c.expires, func(_ crdt.Dot, until time.Time) bool { return !now.Before(until) })
+	c.expires[d] = now.Add(reservationTTL)
 	return now, true
 }
 
-func (c *claims) release(dots []crdt.Dot) {
+func (c *reservations) release(dots []crdt.Dot) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, d := range dots {
-		delete(c.till, d)
+		delete(c.expires, d)
 	}
 }

@@ -7,34 +7,34 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// The messages of the exchange. Package gossip has others on the same stream.
+// The messages of the exchange. Package gossip sends other kinds on the same stream.
 const (
-	msgRecords  wire.Kind = 4 // outbound: changes in its order
-	msgAnnounce wire.Kind = 5 // outbound: changes in its order, the large ones without their values
-	msgPull     wire.Kind = 6 // inbound: send the announced values I name
-	msgAck      wire.Kind = 8 // inbound: what is on disk here
+	msgRecords  wire.Kind = 4 // from the sender: changes, in its order
+	msgAnnounce wire.Kind = 5 // from the sender: the same, but large records are only announced
+	msgPull     wire.Kind = 6 // from the receiver: request for announced records
+	msgAck      wire.Kind = 8 // from the receiver: the changes on its disk
 )
 
-const maxRecords = 1 << 16 // in one message
+const maxRecords = 1 << 16 // per message
 
-// ack says what the inbound has on disk: so many parts of this stream, everything up to a
-// revision of the outbound, and what has changed in its vector since the last one. The
-// first one says where to start.
+// ack reports the receiver's durable progress: the number of batches of this stream, the sender's
+// revision, and the entries of its version vector that changed since the last ack. The first ack
+// tells the sender where to start.
 type ack struct {
-	Parts    uint64
+	Batches  uint64
 	Revision int64
 	Vector   crdt.Vector
 }
 
 func (m *ack) append(w *wire.Writer) {
-	w.Uint(m.Parts)
+	w.Uint(m.Batches)
 	w.Int(m.Revision)
 	w.Vector(m.Vector)
 }
 
 func decodeAck(b []byte) (ack, error) {
 	r := wire.Reader{B: b}
-	m := ack{Parts: r.Uint(), Revision: r.Int(), Vector: r.Vector()}
+	m := ack{Batches: r.Uint(), Revision: r.Int(), Vector: r.Vector()}
 	return m, r.End()
 }
 

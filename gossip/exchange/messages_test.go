@@ -32,7 +32,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 			t.Errorf("read %+v, %v, wrote %+v", got, err, want)
 		}
 	}
-	k := ack{Parts: 7, Revision: 1 << 60, Vector: v}
+	k := ack{Batches: 7, Revision: 1 << 60, Vector: v}
 	gotAck, err := decodeAck(body(t, wire.Message(msgAck, k.append)))
 	same(gotAck, k, err)
 	p := pull{Want: []int{1, 5}}
@@ -47,7 +47,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 	}
 	gotRecords, err := decodeRecords(msgAnnounce, body(t, r.append(nil)))
 	same(gotRecords, &r, err)
-	// So many that their heads are compressed.
+	// Enough records that their headers are compressed.
 	many, raw := records{Last: true}, 0
 	for i := range 100 {
 		one := crdt.Put(nil, fmt.Appendf(nil, "/k/%d", i), []byte(`{"a":1}`), crdt.Dot{Origin: 1, Seq: uint64(i + 1)}, 3, crdt.Change{})
@@ -102,15 +102,15 @@ func FuzzMessages(f *testing.F) {
 	})
 }
 
-// TestMessagesOfFormat1 reads what commit 2219adc wrote, which members of that version
-// still send, and writes the same for them.
+// TestMessagesOfFormat1 decodes messages written by commit 2219adc, which members of that version
+// still send, and checks that this version encodes them identically.
 func TestMessagesOfFormat1(t *testing.T) {
 	v := crdt.Vector{1: 5, 1 << 60: 1 << 40}
 	const vector = "18020000000000000001051000000000000000808080808020"
 	record := crdt.Put(nil, []byte("/k"), []byte(`{"a":1}`), crdt.Dot{Origin: 1, Seq: 2}, 3, crdt.Change{})
 	sent := &records{Last: true, Revision: 12, Vector: v, Records: []*crdt.Record{record}}
 	announced := &records{Records: []*crdt.Record{record, nil}, Large: []large{{Index: 1, Dot: crdt.Dot{Origin: 9, Seq: 1}}}}
-	a, p := &ack{Parts: 7, Revision: 1 << 60, Vector: v}, &pull{Want: []int{1, 5}}
+	a, p := &ack{Batches: 7, Revision: 1 << 60, Vector: v}, &pull{Want: []int{1, 5}}
 	for name, c := range map[string]struct {
 		sent    string
 		want    any

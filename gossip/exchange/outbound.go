@@ -14,47 +14,47 @@ import (
 )
 
 const (
-	windowBytes = 8 << 20 // sent and not acknowledged
-	partBytes   = 512 << 10
-	// RelayDelay is for how long a peer may get a change from where it was made before it
-	// is passed on.
+	windowBytes = 8 << 20 // limit of unacknowledged bytes
+	batchBytes  = 512 << 10
+	// RelayDelay is how long this node waits before it forwards a change from another origin. The
+	// peer usually gets the change directly within that time.
 	RelayDelay = 25 * time.Millisecond
 )
 
-// Outbound is the end of a stream on which a peer takes over this node's changes.
+// Outbound is the end of a stream that sends this node's changes to a peer.
 type Outbound struct {
 	x      *Exchange
 	peer   Peer
 	merged func() bool
 	delay  func(crdt.Origin) time.Duration
 
-	started  bool // by the one who calls Receive
+	started  bool // used only by the caller of Receive
 	start    chan crdt.Vector
-	open     chan struct{} // closed when there is a tail
+	open     chan struct{} // closed once tail is set
 	accepted atomic.Bool
 	tail     Tail
-	told     crdt.Vector // what of this node's vector has been sent
+	reported crdt.Vector // the version vector last sent to the peer
 
-	flight flight
+	window sendWindow
 	pulls  chan pull
 }
 
-// Outbound returns the end on which a peer takes over what this node has. Merged tells whether
-// this node is going to have the peer's history; delay says how long a change of an
-// origin may wait for the peer to get it from elsewhere.
+// Outbound returns the sending end of a stream with a peer. merged reports whether this node is
+// going to adopt the peer's history. delay returns how long to hold back a change of an origin, so
+// that the peer can get it elsewhere.
 func (x *Exchange) Outbound(p Peer, merged func() bool, delay func(crdt.Origin) time.Duration) *Outbound {
 	return &Outbound{
 		x: x, peer: p, merged: merged, delay: delay, start: make(chan crdt.Vector, 1), open: make(chan struct{}),
-		flight: flight{room: wake.New()}, pulls: make(chan pull, 1),
+		window: sendWindow{room: wake.New()}, pulls: make(chan pull, 1),
 	}
 }
 
-// Accepted reports whether the peer gets changes.
+// Accepted reports whether this node has started to send changes to the peer.
 func (out *Outbound) Accepted() bool { return out.accepted.Load() }
 
-// Run gives the peer what it lacks, once it has said what that is, until ctx ends or the
-// stream fails. It fails with [store.ErrForgotten] for a peer that lacks deletes which
-// nobody remembers.
+// Run waits for the peer's first ack and then sends the changes that it lacks, until ctx ends or
+// the stream fails. It returns [store.ErrForgotten] if the peer lacks deletes whose tombstones are
+// gone.
 func (out *Outbound) Run(ctx context.Context) error {
 	var from crdt.Vector
 	select {
@@ -81,7 +81,7 @@ func (out *Outbound) Run(ctx context.Context) error {
 	}
 }
 
-// Receive takes in a message of the peer.
+// Receive handles a message from the peer.
 func (out *Outbound) Receive(ctx context.Context, k wire.Kind, body []byte) error {
 	switch k {
 	case msgAck:
@@ -104,7 +104,7 @@ func (out *Outbound) Receive(ctx context.Context, k wire.Kind, body []byte) erro
 	return fmt.Errorf("%w: unexpected message %d", wire.ErrMalformed, k)
 }
 
-// acked notes what the peer has. The first time, that says where to start.
+// acked handles an ack. The first one sets the starting point.
 func (out *Outbound) acked(ctx context.Context, m ack) error {
 	out.peer.Link.Learn(m.Vector)
 	if !out.started {
@@ -118,20 +118,20 @@ func (out *Outbound) acked(ctx context.Context, m ack) error {
 		return nil
 	}
 	out.tail.Acked(m.Vector)
-	out.flight.land(m.Parts)
+	out.window.ack(m.Batches)
 	out.x.Acks.ack(out.peer.Name, m.Revision)
 	return nil
 }
 
-// sendFrame sends a frame in parts, when the peer has room for them.
+// sendFrame sends a frame in batches, as the send window allows.
 func (out *Outbound) sendFrame(ctx context.Context, frame store.Frame) error {
 	rest := frame.Records
 	if len(rest) > 0 {
-		out.x.Advanced.Fire() // peers hear that this node has its own changes, and do not send them back
+		out.x.Advanced.Fire() // report this node's own changes to peers, so that they do not send them back
 	}
 	for {
 		n, size := 0, 0
-		for n < len(rest) && (n == 0 || size < partBytes) && n < maxRecords {
+		for n < len(rest) && (n == 0 || size < batchBytes) && n < maxRecords {
 			size += recordBytes(rest[n])
 			n++
 		}
@@ -139,27 +139,27 @@ func (out *Outbound) sendFrame(ctx context.Context, frame store.Frame) error {
 		rest = rest[n:]
 		if p.Last {
 			p.Revision = frame.Revision
-			p.Vector = News(out.told, frame.Vector)
-			if out.told == nil {
-				out.told = crdt.Vector{}
+			p.Vector = News(out.reported, frame.Vector)
+			if out.reported == nil {
+				out.reported = crdt.Vector{}
 			}
-			out.told.Join(p.Vector)
+			out.reported.Join(p.Vector)
 		}
-		if err := out.sendPart(ctx, &p, frame.Cut); err != nil || p.Last {
+		if err := out.sendBatch(ctx, &p, frame.Cut); err != nil || p.Last {
 			return err
 		}
 	}
 }
 
-// recordBytes is about what a record takes on the wire.
+// recordBytes estimates the encoded size of a record.
 func recordBytes(r *crdt.Record) int { return len(r.Key) + len(r.Value) + len(r.Meta) + 64 }
 
-func (out *Outbound) sendPart(ctx context.Context, p *records, cut bool) error {
+func (out *Outbound) sendBatch(ctx context.Context, p *records, snapshot bool) error {
 	var withheld []*crdt.Record
-	if !cut {
+	if !snapshot {
 		withheld = p.withhold(out.x.store.Origin())
 	}
-	err := out.sendRecords(p, func(size int) error { return out.flight.start(ctx, size) })
+	err := out.sendRecords(p, func(size int) error { return out.window.acquire(ctx, size) })
 	if err != nil {
 		return err
 	}
@@ -169,18 +169,18 @@ func (out *Outbound) sendPart(ctx context.Context, p *records, cut bool) error {
 	return out.answerPull(ctx, p.Large, withheld)
 }
 
-// messages has the buffers of messages with records, but for the largest.
-var messages = sync.Pool{New: func() any { return new([]byte) }}
+// buffers pools the buffers for encoding batches. Very large buffers are not kept.
+var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// sendRecords sends p once depart, which is told how large it is, lets it.
-func (out *Outbound) sendRecords(p *records, depart func(size int) error) error {
-	buffer := messages.Get().(*[]byte)
+// sendRecords encodes p, calls admit with its size, and sends it if admit succeeds.
+func (out *Outbound) sendRecords(p *records, admit func(size int) error) error {
+	buffer := buffers.Get().(*[]byte)
 	b := p.append((*buffer)[:0])
-	if cap(b) <= 2*partBytes {
+	if cap(b) <= 2*batchBytes {
 		*buffer = b
-		defer messages.Put(buffer)
+		defer buffers.Put(buffer)
 	}
-	if err := depart(len(b)); err != nil {
+	if err := admit(len(b)); err != nil {
 		return err
 	}
 	return out.peer.Send(b)

@@ -9,25 +9,25 @@ import (
 	"github.com/mootkube/moot/gossip/wake"
 )
 
-// partQueue holds what has arrived and is not applied yet, bounded in bytes.
-// Beyond the bound put waits, so that the peer does too.
-type partQueue struct {
+// batchQueue holds received batches until they are applied. When it reaches its limit in bytes, put
+// blocks, which also slows down the peer.
+type batchQueue struct {
 	limit int
 
-	mu     sync.Mutex
-	parts  []*records
-	sizes  []int
-	bytes  int
-	closed bool
-	filled wake.Signal
-	room   wake.Signal
+	mu      sync.Mutex
+	batches []*records
+	sizes   []int
+	bytes   int
+	closed  bool
+	filled  wake.Signal
+	room    wake.Signal
 }
 
-func newPartQueue(limit int) *partQueue {
-	return &partQueue{limit: limit, filled: wake.New(), room: wake.New()}
+func newBatchQueue(limit int) *batchQueue {
+	return &batchQueue{limit: limit, filled: wake.New(), room: wake.New()}
 }
 
-func (q *partQueue) put(ctx context.Context, p *records, size int) error {
+func (q *batchQueue) put(ctx context.Context, p *records, size int) error {
 	for {
 		q.mu.Lock()
 		if q.closed {
@@ -35,7 +35,7 @@ func (q *partQueue) put(ctx context.Context, p *records, size int) error {
 			return net.ErrClosed
 		}
 		if q.bytes == 0 || q.bytes+size <= q.limit {
-			q.parts = append(q.parts, p)
+			q.batches = append(q.batches, p)
 			q.sizes = append(q.sizes, size)
 			q.bytes += size
 			q.mu.Unlock()
@@ -51,9 +51,9 @@ func (q *partQueue) put(ctx context.Context, p *records, size int) error {
 	}
 }
 
-// take waits for something and returns what there is, up to limit bytes, but
-// nothing after a part with announcements: what those are is still to come.
-func (q *partQueue) take(ctx context.Context, limit int) ([]*records, error) {
+// take waits for a batch and returns the queued batches, up to limit bytes. It stops after a batch
+// with announcements, because the announced records must be fetched first.
+func (q *batchQueue) take(ctx context.Context, limit int) ([]*records, error) {
 	for {
 		q.mu.Lock()
 		if q.closed {
@@ -61,16 +61,16 @@ func (q *partQueue) take(ctx context.Context, limit int) ([]*records, error) {
 			return nil, net.ErrClosed
 		}
 		n, bytes := 0, 0
-		for n < len(q.parts) && (n == 0 || bytes+q.sizes[n] <= limit) {
+		for n < len(q.batches) && (n == 0 || bytes+q.sizes[n] <= limit) {
 			bytes += q.sizes[n]
 			n++
-			if len(q.parts[n-1].Large) > 0 {
+			if len(q.batches[n-1].Large) > 0 {
 				break
 			}
 		}
 		if n > 0 {
-			taken := slices.Clone(q.parts[:n]) // so that the queue does not hold on to them
-			q.parts, q.sizes, q.bytes = slices.Delete(q.parts, 0, n), slices.Delete(q.sizes, 0, n), q.bytes-bytes
+			taken := slices.Clone(q.batches[:n]) // copied, because Delete clears the elements
+			q.batches, q.sizes, q.bytes = slices.Delete(q.batches, 0, n), slices.Delete(q.sizes, 0, n), q.bytes-bytes
 			q.mu.Unlock()
 			q.room.Fire()
 			return taken, nil
@@ -84,7 +84,7 @@ func (q *partQueue) take(ctx context.Context, limit int) ([]*records, error) {
 	}
 }
 
-func (q *partQueue) close() {
+func (q *batchQueue) close() {
 	q.mu.Lock()
 	q.closed = true
 	q.mu.Unlock()

@@ -13,24 +13,23 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// packBytes is from which size on the heads of a message are compressed.
+// packBytes is the size from which the record headers of a message are compressed.
 const packBytes = 2 << 10
 
-// records is part of one frame of the server's tail. The last part carries
-// what the server's vector and revision are after it.
+// records is one batch of a frame from the sender's tail. The last batch of a frame carries the
+// sender's version vector and revision after that frame.
 //
-// In the message, what the records say of their values stands before the
-// values: keys, dots and stamps of one frame are much alike, so together they
-// compress to a part of their size. The values are sent as they are.
+// The message has all record headers first, then the values. The keys, dots and timestamps of one
+// frame are similar, so the headers compress well together. Values are not compressed.
 type records struct {
 	Last     bool
-	Revision int64       // of the server, after these; on the last part
-	Vector   crdt.Vector // what changed in the server's vector, on the last part
+	Revision int64       // the sender's revision after this batch; only if Last
+	Vector   crdt.Vector // changed entries of the sender's version vector; only if Last
 	Records  []*crdt.Record
-	Large    []large // announced instead of sent; in place of nil Records
+	Large    []large // announcements for the nil entries of Records
 }
 
-// large announces a record that is only sent when it is asked for.
+// large announces a record that is sent only on request.
 type large struct {
 	Index int // in Records
 	Dot   crdt.Dot
@@ -38,7 +37,7 @@ type large struct {
 
 const (
 	recordsLast   = 1 << iota
-	recordsPacked // the heads are compressed
+	recordsPacked // the headers are compressed
 )
 
 // append appends the whole message to b.
@@ -79,8 +78,8 @@ func (m *records) append(b []byte) []byte {
 	return wire.End(w.B, start)
 }
 
-// heads encodes all but the values, of which it returns the size. The head of a
-// record that is not sent is empty.
+// heads encodes the record headers and returns the total size of the values. An announced record
+// has an empty header.
 func (m *records) heads() (b []byte, values int) {
 	one := make([]byte, 0, 256)
 	w := wire.Writer{B: make([]byte, 0, 128*len(m.Records))}
@@ -123,7 +122,7 @@ func decodeRecords(k wire.Kind, b []byte) (*records, error) {
 		}
 		value := d.Take(heads.Uint())
 		if heads.Err != nil || d.Err != nil {
-			d.Fail("a length")
+			d.Fail("invalid length")
 			return nil, d.Err
 		}
 		r, err := crdt.DecodeSent(head, value)
@@ -151,13 +150,13 @@ func (m *records) announced(d *wire.Reader) {
 	for range k {
 		l := large{Index: int(min(d.Uint(), maxRecords)), Dot: crdt.Dot{Origin: crdt.Origin(d.Uint()), Seq: d.Uint()}} //nolint:gosec // bounded
 		if d.Err == nil && (l.Index >= len(m.Records) || m.Records[l.Index] != nil || l.Dot.IsZero()) {
-			d.Fail("announcement of no record")
+			d.Fail("invalid announcement")
 		}
 		m.Large = append(m.Large, l)
 	}
 }
 
-// pack compresses heads, or is nil where that is not worth it.
+// pack compresses the headers. It returns nil if that is not worthwhile.
 func pack(heads []byte) []byte {
 	if len(heads) < packBytes {
 		return nil
@@ -169,26 +168,25 @@ func pack(heads []byte) []byte {
 	return out.Bytes()
 }
 
-// unpackers keeps what unpack needs, some 40 KB each.
+// unpackers pools decompressors, which take about 40 KB each.
 var unpackers = sync.Pool{New: func() any { return flate.NewReader(nil) }}
 
-// unpack undoes pack. The memory it takes grows with what is there, not with
-// what was promised.
+// unpack reverses pack. It allocates memory for the actual data, not for the declared size.
 func unpack(packed []byte, size uint64) ([]byte, error) {
 	if size > wire.MaxMessage {
-		return nil, fmt.Errorf("%w: %d bytes of heads", wire.ErrMalformed, size)
+		return nil, fmt.Errorf("%w: %d bytes of record headers", wire.ErrMalformed, size)
 	}
 	in := unpackers.Get().(io.Reader)
 	defer unpackers.Put(in)
 	if err := in.(flate.Resetter).Reset(bytes.NewReader(packed), nil); err != nil {
-		return nil, fmt.Errorf("%w: heads: %w", wire.ErrMalformed, err)
+		return nil, fmt.Errorf("%w: record headers: %w", wire.ErrMalformed, err)
 	}
 	heads, err := io.ReadAll(io.LimitReader(in, int64(size)+1))
 	if err != nil {
-		return nil, fmt.Errorf("%w: heads: %w", wire.ErrMalformed, err)
+		return nil, fmt.Errorf("%w: record headers: %w", wire.ErrMalformed, err)
 	}
 	if uint64(len(heads)) != size {
-		return nil, fmt.Errorf("%w: not %d bytes of heads", wire.ErrMalformed, size)
+		return nil, fmt.Errorf("%w: not %d bytes of record headers", wire.ErrMalformed, size)
 	}
 	return heads, nil
 }

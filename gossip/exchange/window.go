@@ -7,18 +7,18 @@ import (
 	"github.com/mootkube/moot/gossip/wake"
 )
 
-// flight bounds what has been sent on a stream and is not on the peer's disk.
-type flight struct {
+// sendWindow limits the bytes that were sent on a stream and are not yet on the peer's disk.
+type sendWindow struct {
 	room wake.Signal
 
-	mu     sync.Mutex
-	sizes  []int
-	bytes  int
-	landed uint64
+	mu    sync.Mutex
+	sizes []int
+	bytes int
+	acked uint64
 }
 
-// start waits until another size bytes may be sent.
-func (f *flight) start(ctx context.Context, size int) error {
+// acquire blocks until another size bytes may be sent.
+func (f *sendWindow) acquire(ctx context.Context, size int) error {
 	for {
 		f.mu.Lock()
 		if f.bytes == 0 || f.bytes+size <= windowBytes {
@@ -35,25 +35,25 @@ func (f *flight) start(ctx context.Context, size int) error {
 	}
 }
 
-// follow counts what is sent because the peer waits for it.
-func (f *flight) follow(size int) {
+// force counts a message without waiting for room, because the peer is waiting for it.
+func (f *sendWindow) force(size int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.addLocked(size)
 }
 
-func (f *flight) addLocked(size int) {
+func (f *sendWindow) addLocked(size int) {
 	f.sizes = append(f.sizes, size)
 	f.bytes += size
 }
 
-// land notes that so many parts have landed since the stream began.
-func (f *flight) land(parts uint64) {
+// ack records how many batches the peer has acknowledged since the stream began.
+func (f *sendWindow) ack(batches uint64) {
 	f.mu.Lock()
-	for f.landed < parts && len(f.sizes) > 0 {
+	for f.acked < batches && len(f.sizes) > 0 {
 		f.bytes -= f.sizes[0]
 		f.sizes = f.sizes[1:]
-		f.landed++
+		f.acked++
 	}
 	f.mu.Unlock()
 	f.room.Fire()

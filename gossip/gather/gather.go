@@ -1,4 +1,5 @@
-// Package gather makes one call for many callers that all want what it gives them.
+// Package gather lets concurrent callers share one call of a function. Unlike singleflight, a
+// caller never gets the result of a call that started before it arrived.
 package gather
 
 import (
@@ -8,35 +9,35 @@ import (
 	"time"
 )
 
-// ErrEnded: [Calls.Run] has ended.
-var ErrEnded = errors.New("no calls are made any more")
+// ErrEnded means that [Calls.Run] has returned.
+var ErrEnded = errors.New("calls are no longer accepted")
 
-// Calls gathers callers. Those who wait share a call that began after they came: one
-// that was under way by then may have asked too early.
+// Calls batches the callers of one function. Waiting callers share the next call that starts. They
+// do not join a running call, because its result may be too old for them.
 type Calls struct {
-	fn       func(context.Context) error
-	atOnce   int
-	patience time.Duration
-	asked    chan struct{}
+	fn            func(context.Context) error
+	maxConcurrent int
+	slowAfter     time.Duration
+	asked         chan struct{}
 
 	mu    sync.Mutex
-	next  *call // has not begun; nil when nobody waits for one
+	next  *call // not started yet; nil if nobody is waiting
 	ended bool
 }
 
-// call is done once err is what came of it.
+// call is one call of fn. done is closed once err is set.
 type call struct {
 	done chan struct{}
 	err  error
 }
 
-// New returns calls that are made with fn, so many at once. One that takes longer than
-// patience does not count, so that one that hangs does not hold up those after it.
-func New(fn func(context.Context) error, atOnce int, patience time.Duration) *Calls {
-	return &Calls{fn: fn, atOnce: atOnce, patience: patience, asked: make(chan struct{}, 1)}
+// New returns a Calls that runs at most maxConcurrent calls of fn at a time. A call stops counting
+// towards that limit after slowAfter, so that a hung call does not block later ones.
+func New(fn func(context.Context) error, maxConcurrent int, slowAfter time.Duration) *Calls {
+	return &Calls{fn: fn, maxConcurrent: maxConcurrent, slowAfter: slowAfter, asked: make(chan struct{}, 1)}
 }
 
-// Wait returns what came of a call that began after Wait was called.
+// Wait returns the result of a call that started after Wait was called.
 func (c *Calls) Wait(ctx context.Context) error {
 	next := c.join()
 	if next == nil {
@@ -50,7 +51,7 @@ func (c *Calls) Wait(ctx context.Context) error {
 	}
 }
 
-// join returns the call that begins next, nil when there will be none.
+// join returns the next call, or nil if Run has returned.
 func (c *Calls) join() *call {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -59,17 +60,17 @@ func (c *Calls) join() *call {
 	}
 	if c.next == nil {
 		c.next = &call{done: make(chan struct{})}
-		c.asked <- struct{}{} // Run has taken the last one
+		c.asked <- struct{}{} // never blocks: Run has received the previous signal
 	}
 	return c.next
 }
 
 // Run makes the calls until ctx ends.
 func (c *Calls) Run(ctx context.Context) {
-	var under sync.WaitGroup
-	defer under.Wait()
+	var running sync.WaitGroup
+	defer running.Wait()
 	defer c.end()
-	slots := make(chan struct{}, c.atOnce)
+	slots := make(chan struct{}, c.maxConcurrent)
 	for {
 		select {
 		case slots <- struct{}{}:
@@ -83,8 +84,8 @@ func (c *Calls) Run(ctx context.Context) {
 		}
 		next := c.take()
 		free := sync.OnceFunc(func() { <-slots })
-		late := time.AfterFunc(c.patience, free)
-		under.Go(func() {
+		late := time.AfterFunc(c.slowAfter, free)
+		running.Go(func() {
 			defer free()
 			defer late.Stop()
 			defer close(next.done)
@@ -101,7 +102,7 @@ func (c *Calls) take() *call {
 	return next
 }
 
-// end answers those who still wait, and all who come later.
+// end fails the waiting callers, and all later ones, with ErrEnded.
 func (c *Calls) end() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

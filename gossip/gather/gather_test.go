@@ -85,8 +85,7 @@ func TestSeveralCallsAtOnce(t *testing.T) {
 	})
 }
 
-// TestNobodyWaitsForEver: those who wait when the calls end are told, and those who
-// come later.
+// TestNobodyWaitsForEver checks that waiting and later callers get an error when Run returns.
 func TestNobodyWaitsForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := New(func(ctx context.Context) error {

@@ -1,16 +1,16 @@
-// Package wake lets goroutines wait for news of which only the latest counts: they read
-// anew what they care for after each wake.
+// Package wake provides coalescing wake-up signals. A signal carries no data: the reader reads the
+// current state after each wake-up.
 package wake
 
 import "sync"
 
-// Signal wakes one reader. It holds one wake.
+// Signal wakes one reader. It buffers one wake-up.
 type Signal chan struct{}
 
 // New returns a signal.
 func New() Signal { return make(Signal, 1) }
 
-// Fire wakes the reader, now or when it looks.
+// Fire wakes the reader, now or at its next receive. It never blocks.
 func (s Signal) Fire() {
 	select {
 	case s <- struct{}{}:
@@ -18,7 +18,7 @@ func (s Signal) Fire() {
 	}
 }
 
-// All wakes any number of readers. The zero value has none.
+// All wakes any number of readers. The zero value is ready to use.
 type All struct {
 	mu  sync.Mutex
 	all map[Signal]struct{}

@@ -5,17 +5,16 @@ import (
 	"time"
 )
 
-// pieceBytes is how much of a message is written under one deadline.
-const pieceBytes = 256 << 10
+// chunkBytes is how much of a message is written under one deadline.
+const chunkBytes = 256 << 10
 
-// Conn fails when the other end is silent or takes nothing for too long. Over a narrow
-// link a message takes longer than that, so it is not the message that has a deadline
-// but each of its pieces.
+// Conn is a connection that fails when a read or write makes no progress for too long. The deadline
+// applies to each chunk, because a whole message can take much longer on a slow link.
 type Conn struct {
 	net.Conn
-	Silence time.Duration // for reads
-	Stuck   time.Duration // for writes
-	Heard   func()        // called whenever something has arrived; may be nil
+	Silence time.Duration // timeout for reads
+	Stuck   time.Duration // timeout for writes
+	Heard   func()        // called whenever data has arrived; may be nil
 }
 
 func (c *Conn) Read(b []byte) (int, error) {
@@ -34,7 +33,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 		if err := c.SetWriteDeadline(time.Now().Add(c.Stuck)); err != nil {
 			return done, err
 		}
-		n, err := c.Conn.Write(b[done:min(done+pieceBytes, len(b))])
+		n, err := c.Conn.Write(b[done:min(done+chunkBytes, len(b))])
 		if done += n; err != nil || done == len(b) {
 			return done, err
 		}

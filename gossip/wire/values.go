@@ -10,13 +10,13 @@ import (
 // Writer appends values to B.
 type Writer struct{ B []byte }
 
-// Uint appends a number.
+// Uint appends an unsigned varint.
 func (w *Writer) Uint(u uint64) { w.B = binary.AppendUvarint(w.B, u) }
 
-// Int appends a number that may be negative.
+// Int appends a signed varint.
 func (w *Writer) Int(i int64) { w.B = binary.AppendVarint(w.B, i) }
 
-// Bytes appends bytes and how many they are.
+// Bytes appends v, prefixed with its length.
 func (w *Writer) Bytes(v []byte) {
 	w.Uint(uint64(len(v)))
 	w.B = append(w.B, v...)
@@ -28,7 +28,7 @@ func (w *Writer) Text(s string) {
 	w.B = append(w.B, s...)
 }
 
-// Bool appends a truth value.
+// Bool appends a boolean.
 func (w *Writer) Bool(v bool) {
 	if v {
 		w.Uint(1)
@@ -37,7 +37,7 @@ func (w *Writer) Bool(v bool) {
 	}
 }
 
-// Vector appends a vector.
+// Vector appends a version vector.
 func (w *Writer) Vector(v crdt.Vector) {
 	if len(v) == 0 {
 		w.Uint(0)
@@ -46,13 +46,13 @@ func (w *Writer) Vector(v crdt.Vector) {
 	w.Bytes(v.Append(nil))
 }
 
-// Reader takes values off the front of B. After the first error it returns zeros.
+// Reader decodes values from the start of B. After the first error it returns zero values.
 type Reader struct {
 	B   []byte
 	Err error
 }
 
-// Fail notes what is malformed, unless something was before.
+// Fail records that what is malformed, unless there was an earlier error.
 func (r *Reader) Fail(what string) { r.fail(fmt.Errorf("%w: %s", ErrMalformed, what)) }
 
 func (r *Reader) fail(err error) {
@@ -62,42 +62,42 @@ func (r *Reader) fail(err error) {
 	r.B = nil
 }
 
-// Uint takes a number.
+// Uint reads an unsigned varint.
 func (r *Reader) Uint() uint64 {
 	u, n := binary.Uvarint(r.B)
 	if n <= 0 {
-		r.Fail("a number")
+		r.Fail("invalid number")
 		return 0
 	}
 	r.B = r.B[n:]
 	return u
 }
 
-// Int takes a number that may be negative.
+// Int reads a signed varint.
 func (r *Reader) Int() int64 {
 	i, n := binary.Varint(r.B)
 	if n <= 0 {
-		r.Fail("a number")
+		r.Fail("invalid number")
 		return 0
 	}
 	r.B = r.B[n:]
 	return i
 }
 
-// Count takes a number of things that take a byte each at the least.
+// Count reads the length of a list whose elements take at least one byte each.
 func (r *Reader) Count() int {
 	n := r.Uint()
 	if n > uint64(len(r.B)) {
-		r.Fail("a count")
+		r.Fail("invalid count")
 		return 0
 	}
 	return int(n) //nolint:gosec // bounded
 }
 
-// Take takes n bytes, which are a part of B.
+// Take reads n bytes. The result shares memory with B.
 func (r *Reader) Take(n uint64) []byte {
 	if n > uint64(len(r.B)) {
-		r.Fail("a length")
+		r.Fail("invalid length")
 		return nil
 	}
 	v := r.B[:n:n]
@@ -105,22 +105,22 @@ func (r *Reader) Take(n uint64) []byte {
 	return v
 }
 
-// Bytes takes bytes that follow their number.
+// Bytes reads length-prefixed bytes. The result shares memory with B.
 func (r *Reader) Bytes() []byte { return r.Take(r.Uint()) }
 
-// Text takes a string.
+// Text reads a string.
 func (r *Reader) Text() string { return string(r.Bytes()) }
 
-// Bool takes a truth value.
+// Bool reads a boolean.
 func (r *Reader) Bool() bool {
 	u := r.Uint()
 	if u > 1 {
-		r.Fail("a truth value")
+		r.Fail("invalid boolean")
 	}
 	return u == 1
 }
 
-// Vector takes a vector, nil for an empty one.
+// Vector reads a version vector. It returns nil for an empty one.
 func (r *Reader) Vector() crdt.Vector {
 	b := r.Bytes()
 	if len(b) == 0 {
@@ -133,5 +133,5 @@ func (r *Reader) Vector() crdt.Vector {
 	return v
 }
 
-// End returns the first error. What a newer version has appended is left unread.
+// End returns the first error. It ignores trailing bytes, which a newer version may have added.
 func (r *Reader) End() error { return r.Err }

@@ -1,8 +1,6 @@
-// Package wire has what all messages between members are made of: frames, and the
-// values in them.
+// Package wire frames the messages between members and encodes the values in them.
 //
-// Package gossip, its exchange and the shared history have their own messages; this
-// package knows none of them.
+// It defines no messages. Packages gossip, exchange and history each define their own.
 package wire
 
 import (
@@ -13,37 +11,37 @@ import (
 	"io"
 )
 
-// Kind tells the messages of a protocol apart.
+// Kind identifies the type of a message within a protocol.
 type Kind byte
 
-// A message is its length, a kind and a body.
+// A message consists of the length of its body, its kind and the body.
 const (
 	headBytes  = 5
-	MaxMessage = 96 << 20 // a record of the largest size fits
-	firstBytes = 1 << 20  // of memory for a message that is yet to arrive
+	MaxMessage = 96 << 20 // large enough for the largest record
+	firstBytes = 1 << 20  // initial buffer size for an incoming message
 )
 
-// ErrMalformed: the peer sent what is no message of ours.
-var ErrMalformed = errors.New("malformed message of a member")
+// ErrMalformed means that the peer sent an invalid message.
+var ErrMalformed = errors.New("malformed message from a member")
 
-// Begin begins a message at the end of b. End ends it, given where it begins.
+// Begin appends a message header to b. Append the body, then call [End].
 func Begin(b []byte, k Kind) []byte { return append(b, 0, 0, 0, 0, byte(k)) }
 
-// End fills in the length of the message that begins at start and ends with b.
+// End fills in the length of the message in b[start:].
 func End(b []byte, start int) []byte {
 	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-headBytes)) //nolint:gosec // bounded by what is sent
 	return b
 }
 
-// Message returns a whole message. Body appends what is in it.
+// Message returns a complete message. body writes its content.
 func Message(k Kind, body func(*Writer)) []byte {
 	w := Writer{B: Begin(nil, k)}
 	body(&w)
 	return End(w.B, 0)
 }
 
-// Read reads one message of at most limit bytes. The memory it takes grows with what
-// has arrived, not with what was promised.
+// Read reads one message of at most limit bytes. It allocates memory as data arrives, not for the
+// declared length.
 func Read(r *bufio.Reader, limit int) (Kind, []byte, error) {
 	var head [headBytes]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
