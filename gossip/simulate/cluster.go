@@ -14,18 +14,18 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// Port is the one port of every simulated node.
+// Port is the cluster port of every simulated node.
 const Port = 7443
 
-// Cluster is a number of nodes on one network. It belongs to one goroutine.
+// Cluster is a set of nodes on one network. It is not safe for concurrent use.
 type Cluster struct {
 	Net   *Network
 	Nodes []*Node
 	// Config, when set, changes a node's configuration before it starts.
 	Config func(*gossip.Config)
-	// Log receives what the agents log; discarded when nil.
+	// Log receives the agents' logs. If it is nil, they are discarded.
 	Log *slog.Logger
-	// Replica makes the replica of a node; nil for one in memory.
+	// Replica creates the replica of a node. If it is nil, nodes get an in-memory [Replica].
 	Replica func(*Node) gossip.Replica
 }
 
@@ -63,10 +63,10 @@ func (c *Cluster) Add() *Node {
 	return n
 }
 
-// Memory returns the node's replica, which must be one in memory.
+// Memory returns the node's replica, which must be an in-memory [Replica].
 func (n *Node) Memory() *Replica { return n.Replica.(*Replica) }
 
-// Start starts the agent. Its seeds are the nodes' addresses given.
+// Start starts the node's agent with the given seed addresses.
 func (n *Node) Start(seeds ...netip.AddrPort) error {
 	c := n.cluster
 	n.starts++
@@ -104,7 +104,7 @@ func (n *Node) Start(seeds ...netip.AddrPort) error {
 	return nil
 }
 
-// Stop ends the agent in good order, and returns what its Run did.
+// Stop shuts the agent down cleanly and returns the error from its Run.
 func (n *Node) Stop() error {
 	if n.Agent == nil {
 		return nil
@@ -114,7 +114,7 @@ func (n *Node) Stop() error {
 	return <-n.done
 }
 
-// Done delivers what the agent's Run returned.
+// Done returns a channel that receives the error from the agent's Run.
 func (n *Node) Done() <-chan error { return n.done }
 
 // Kill ends the agent as kill -9 does: its connections are reset.
@@ -123,16 +123,16 @@ func (n *Node) Kill() error {
 	return n.Stop()
 }
 
-// Crash ends the node as a loss of power does: its peers hear nothing more.
+// Crash simulates a power loss: the node's peers receive nothing more from it.
 func (n *Node) Crash() error {
 	n.cluster.Net.Dark(n.Addr.Addr())
 	return n.Stop()
 }
 
-// Light gives the node its power back. Start it next.
+// Light restores the node's power after Crash. Call Start next.
 func (n *Node) Light() { n.cluster.Net.Light(n.Addr.Addr()) }
 
-// StartAll starts all nodes, the first first; the others seek it.
+// StartAll starts the nodes in order, with the first node as the seed of the others.
 func (c *Cluster) StartAll() error {
 	for i, n := range c.Nodes {
 		var seeds []netip.AddrPort
@@ -142,12 +142,12 @@ func (c *Cluster) StartAll() error {
 		if err := n.Start(seeds...); err != nil {
 			return err
 		}
-		Pass(time.Millisecond) // births differ
+		Pass(time.Millisecond) // so that start times differ
 	}
 	return nil
 }
 
-// StopAll stops all nodes that run.
+// StopAll stops all running nodes.
 func (c *Cluster) StopAll() error {
 	var errs []error
 	for _, n := range c.Nodes {
@@ -159,8 +159,8 @@ func (c *Cluster) StopAll() error {
 // Pass lets simulated time pass.
 func Pass(d time.Duration) { <-time.After(d) }
 
-// Await waits until cond holds, looking as often as step says, for at most
-// limit. It reports how long that took.
+// Await polls cond every step until it is true, for at most limit. It returns the elapsed time and
+// whether cond became true.
 func Await(limit, step time.Duration, cond func() bool) (time.Duration, bool) {
 	start := time.Now()
 	for !cond() {

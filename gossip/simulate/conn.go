@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// pipeBytes is what a stream holds in each direction before its writer waits.
+// pipeBytes is the buffer size of a stream in each direction. Writes block when it is full.
 const pipeBytes = 256 << 10
 
 // pipe makes a connection between two ports.
@@ -89,8 +89,8 @@ func (c *conn) isClosed() bool {
 	return c.closed
 }
 
-// wait waits until the half changes, until at, or until the deadline; zero
-// times are never.
+// wait blocks until changed is closed, or until the earlier of at and deadline. A zero time means
+// never.
 func wait(changed <-chan struct{}, at, deadline time.Time) {
 	if at.IsZero() || !deadline.IsZero() && deadline.Before(at) {
 		at = deadline
@@ -194,14 +194,14 @@ func (c *conn) Close() error {
 	c.mu.Unlock()
 	c.net.mu.Lock()
 	delete(c.net.conns, c)
-	dark := c.net.dark[c.local.Addr()]
+	poweredOff := c.net.poweredOff[c.local.Addr()]
 	c.net.mu.Unlock()
 	c.out.mu.Lock()
-	c.out.ended = c.out.ended || !dark
+	c.out.ended = c.out.ended || !poweredOff
 	c.out.wakeLocked()
 	c.out.mu.Unlock()
 	c.in.mu.Lock()
-	c.in.gone = c.in.gone || !dark
+	c.in.gone = c.in.gone || !poweredOff
 	c.in.wakeLocked()
 	c.in.mu.Unlock()
 	return nil

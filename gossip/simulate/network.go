@@ -1,11 +1,9 @@
-// Package simulate runs clusters of gossip agents in one process, on a network
-// in memory whose links can be slow, lossy and cut.
+// Package simulate runs clusters of gossip agents in one process, on an in-memory network that can
+// be slow, lossy or partitioned.
 //
-// It is meant to run inside a testing/synctest bubble, where time passes as
-// fast as the machine allows: everything it waits on, it waits on in ways that
-// let the bubble's clock advance. The agents are the real ones, with the real
-// serf and memberlist; only sockets and TLS are left out, and [Replica] keeps
-// in memory what the store keeps on disk.
+// Use it inside a testing/synctest bubble, where time passes as fast as the machine allows. Every
+// wait in the package lets the bubble's clock advance. The agents, serf and memberlist are the real
+// ones. Only sockets and TLS are left out, and an in-memory [Replica] stands in for the store.
 package simulate
 
 import (
@@ -23,32 +21,32 @@ import (
 	"github.com/mootkube/moot/gossip"
 )
 
-// Network is a network in memory. It implements [gossip.Network].
+// Network is an in-memory network. It implements [gossip.Network].
 type Network struct {
-	// Latency is the time a byte takes one way, Jitter what comes on top at
-	// random. They are set before the network is used; see Far.
+	// Latency is the one-way delay, and Jitter is the maximum random addition to it. Set them
+	// before the network is used, or call [Network.Far].
 	Latency, Jitter time.Duration
 
-	mu    sync.Mutex
-	loss  float64 // see Lose
-	rand  *rand.Rand
-	ports map[netip.AddrPort]*port
-	conns map[*conn]struct{}
-	side  map[netip.Addr]int     // which part of a cut network a node is in
-	dark  map[netip.Addr]bool    // nodes without power: they neither send nor answer
-	links map[[2]netip.Addr]bool // that are broken
+	mu         sync.Mutex
+	loss       float64 // see Lose
+	rand       *rand.Rand
+	ports      map[netip.AddrPort]*port
+	conns      map[*conn]struct{}
+	side       map[netip.Addr]int     // each node's side of the partition
+	poweredOff map[netip.Addr]bool    // nodes without power: they neither send nor answer
+	links      map[[2]netip.Addr]bool // broken links
 }
 
-// NewNetwork returns a network whose chances follow from seed.
+// NewNetwork returns a network whose random behaviour is determined by seed.
 func NewNetwork(seed uint64) *Network {
 	return &Network{
 		Latency: 200 * time.Microsecond, Jitter: 200 * time.Microsecond,
-		rand:  rand.New(rand.NewPCG(seed, 1)), //nolint:gosec // chances are to be repeatable
-		ports: make(map[netip.AddrPort]*port),
-		conns: make(map[*conn]struct{}),
-		side:  make(map[netip.Addr]int),
-		dark:  make(map[netip.Addr]bool),
-		links: make(map[[2]netip.Addr]bool),
+		rand:       rand.New(rand.NewPCG(seed, 1)), //nolint:gosec // chances are to be repeatable
+		ports:      make(map[netip.AddrPort]*port),
+		conns:      make(map[*conn]struct{}),
+		side:       make(map[netip.Addr]int),
+		poweredOff: make(map[netip.Addr]bool),
+		links:      make(map[[2]netip.Addr]bool),
 	}
 }
 
@@ -59,8 +57,8 @@ func (n *Network) Far(latency, jitter time.Duration) {
 	n.Latency, n.Jitter = latency, jitter
 }
 
-// Cut separates the given addresses from all others. Nothing crosses a cut;
-// streams across it hang.
+// Cut partitions the network between the given addresses and all others. Packets across the
+// partition are dropped, and streams hang.
 func (n *Network) Cut(addrs ...netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -70,7 +68,7 @@ func (n *Network) Cut(addrs ...netip.Addr) {
 	}
 }
 
-// Break separates two addresses from each other only.
+// Break breaks the link between two addresses.
 func (n *Network) Break(a, b netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -86,23 +84,23 @@ func (n *Network) Heal() {
 	n.wakeAll()
 }
 
-// Dark takes a node off the network as a loss of power does: its peers hear
-// nothing, not even that its connections end. Light undoes that.
+// Dark takes a node off the network, like a power loss: its peers receive nothing, not even the end
+// of its connections. [Network.Light] undoes it.
 func (n *Network) Dark(a netip.Addr) {
 	n.mu.Lock()
-	n.dark[a] = true
+	n.poweredOff[a] = true
 	n.mu.Unlock()
 }
 
-// Light brings a node back that [Network.Dark] took off.
+// Light reconnects a node after [Network.Dark].
 func (n *Network) Light(a netip.Addr) {
 	n.mu.Lock()
-	delete(n.dark, a)
+	delete(n.poweredOff, a)
 	n.mu.Unlock()
 	n.wakeAll()
 }
 
-// Reset resets the connections of a node, as the death of a process does.
+// Reset resets the connections of a node, as if its process had been killed.
 func (n *Network) Reset(a netip.Addr) {
 	n.mu.Lock()
 	var hit []*conn
@@ -118,8 +116,7 @@ func (n *Network) Reset(a netip.Addr) {
 	}
 }
 
-// Sent returns the bytes a node has sent since the network began, datagrams and
-// streams.
+// Sent returns the total bytes that a node has sent in datagrams and on streams.
 func (n *Network) Sent(at netip.AddrPort) (packets, streams uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -137,11 +134,11 @@ func (n *Network) wakeAll() {
 	}
 }
 
-// apart reports whether nothing gets from one node to the other.
+// apart reports whether two nodes cannot reach each other.
 func (n *Network) apart(a, b netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.side[a] != n.side[b] || n.dark[a] || n.dark[b] || n.links[[2]netip.Addr{a, b}]
+	return n.side[a] != n.side[b] || n.poweredOff[a] || n.poweredOff[b] || n.links[[2]netip.Addr{a, b}]
 }
 
 func (n *Network) delay() time.Duration {
@@ -244,7 +241,7 @@ func (p *port) ReadPacket(b []byte) (int, netip.AddrPort, error) {
 	}
 }
 
-// Lose sets the share of datagrams that get lost from now on.
+// Lose sets the fraction of datagrams that are dropped from now on.
 func (n *Network) Lose(share float64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

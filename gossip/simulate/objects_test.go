@@ -17,14 +17,13 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// objectBytes is what an object of Kubernetes is on average, about.
+// objectBytes is the approximate average size of a Kubernetes object.
 const objectBytes = 1024
 
-// TestObjects fills clusters of the sizes that MOOT_SIM lists with as many
-// objects of 1 KB as MOOT_OBJECTS lists, one number after the other, and prints
-// what that costs a node: memory, and bytes sent when idle and for a change. A
-// node of the simulation holds all values in memory, which a store does not: the
-// column beside says how much they are. Bytes are before TLS.
+// TestObjects fills clusters of each size in MOOT_SIM with each number of 1 KB objects in
+// MOOT_OBJECTS. It prints the cost per node: memory, and bytes sent when idle and per change.
+// Unlike a store, a simulated node keeps all values in memory, so a separate column shows their
+// size. Byte counts exclude TLS.
 func TestObjects(t *testing.T) {
 	sizes, counts := numbers(t, "MOOT_SIM", 5), numbers(t, "MOOT_OBJECTS", 100)
 	slices.Sort(counts)
@@ -62,16 +61,16 @@ const objectsHeader = "nodes | objects | MiB a node | of them values | idle KiB/
 // cost is one row of the table.
 type cost struct {
 	nodes, objects   int
-	memory, values   float64 // bytes a node
-	packets, streams float64 // bytes a second and node
-	change           float64 // bytes a node
+	memory, values   float64 // bytes per node
+	packets, streams float64 // bytes per second and node
+	change           float64 // bytes per node
 }
 
 func (c cost) String() string {
 	return fmt.Sprintf("%5d | %6d | %.2f | %.2f | %.2f, %.2f | %.0f", c.nodes, c.objects, c.memory/(1<<20), c.values/(1<<20), c.packets/1024, c.streams/1024, c.change)
 }
 
-// costs measures one cluster with ever more objects.
+// costs measures one cluster with increasing numbers of objects.
 func costs(t *testing.T, n int, counts []int) (out []cost) {
 	t.Helper()
 	rng := rand.New(rand.NewPCG(uint64(n), 2)) //nolint:gosec // chances are to be repeatable
@@ -122,7 +121,7 @@ func putObject(t *testing.T, n *simulate.Node, i, v int) {
 	}
 }
 
-// everywhere waits until all nodes have all that was written.
+// everywhere waits until all nodes have all writes.
 func everywhere(t *testing.T, c *simulate.Cluster) {
 	t.Helper()
 	all := crdt.Vector{}
@@ -139,8 +138,8 @@ func everywhere(t *testing.T, c *simulate.Cluster) {
 	}
 }
 
-// change changes objects, each alone, and returns the bytes that a node sends
-// for one, beside what it sends anyway.
+// change changes objects one at a time. It returns the bytes that a node sends per change, on top
+// of its idle traffic.
 func change(t *testing.T, c *simulate.Cluster, rng *rand.Rand, objects int, idle float64) float64 {
 	t.Helper()
 	const changes, every = 100, 200 * time.Millisecond

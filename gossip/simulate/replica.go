@@ -14,11 +14,11 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// frameBytes is about what a frame of a [Replica] holds.
+// frameBytes is the approximate size of a frame from a [Replica].
 const frameBytes = 256 << 10
 
-// Replica is a gossip.Replica in memory: the history, whole, and nothing of
-// what else makes a store. Merging is the real thing.
+// Replica is an in-memory gossip.Replica. It keeps the complete log and has none of the store's
+// other features. It uses the real merge.
 type Replica struct {
 	// Hold is called after a local write, as store.Config.Hold is.
 	Hold func(rev int64, release func())
@@ -28,7 +28,7 @@ type Replica struct {
 	mu      sync.Mutex
 	keys    map[string]*crdt.Record
 	log     []*crdt.Record
-	digest  uint64      // the sum of those of the keys' states
+	digest  uint64      // sum of digestOf over all keys
 	vector  crdt.Vector // replaced, never changed in place
 	stable  crdt.Vector
 	clock   crdt.Clock
@@ -36,7 +36,7 @@ type Replica struct {
 	changed chan struct{} // closed and replaced when something changes
 }
 
-// NewReplica returns an empty replica of an incarnation.
+// NewReplica returns an empty replica with the given origin.
 func NewReplica(origin crdt.Origin) *Replica {
 	return &Replica{origin: origin, keys: make(map[string]*crdt.Record), vector: crdt.Vector{}, changed: make(chan struct{})}
 }
@@ -44,21 +44,21 @@ func NewReplica(origin crdt.Origin) *Replica {
 // Origin implements gossip.Replica, as the methods below do.
 func (r *Replica) Origin() crdt.Origin { return r.origin }
 
-// Revision counts the changes.
+// Revision returns the number of changes.
 func (r *Replica) Revision() int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return int64(len(r.log))
 }
 
-// Vector says what has been applied.
+// Vector returns the version vector of the applied changes.
 func (r *Replica) Vector() crdt.Vector {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.vector
 }
 
-// Put writes a key and waits until Hold lets go.
+// Put writes a key and waits until Hold releases the write.
 func (r *Replica) Put(ctx context.Context, key string, value []byte) error {
 	return r.write(ctx, key, value, false)
 }
@@ -70,8 +70,8 @@ func (r *Replica) Delete(ctx context.Context, key string) error {
 
 func (r *Replica) write(ctx context.Context, key string, value []byte, del bool) error {
 	r.mu.Lock()
-	held := r.keys[key]
-	if del && (held == nil || held.Deleted) {
+	current := r.keys[key]
+	if del && (current == nil || current.Deleted) {
 		r.mu.Unlock()
 		return nil
 	}
@@ -81,9 +81,9 @@ func (r *Replica) write(ctx context.Context, key string, value []byte, del bool)
 	dot := crdt.Dot{Origin: r.origin, Seq: r.seq}
 	var rec *crdt.Record
 	if del {
-		rec = crdt.Delete(held, []byte(key), dot, stamp)
+		rec = crdt.Delete(current, []byte(key), dot, stamp)
 	} else {
-		rec = crdt.Put(held, []byte(key), value, dot, stamp, crdt.Change{})
+		rec = crdt.Put(current, []byte(key), value, dot, stamp, crdt.Change{})
 	}
 	r.addLocked(rec)
 	v := r.vector.Clone()
@@ -112,23 +112,23 @@ func (r *Replica) addLocked(rec *crdt.Record) {
 	r.changed = make(chan struct{})
 }
 
-// ApplyStale is Apply: this replica is part of no shared history.
+// ApplyStale is the same as Apply, because this replica has no shared history.
 func (r *Replica) ApplyStale(ctx context.Context, records []*crdt.Record, upTo crdt.Vector, _ crdt.Origin) error {
 	return r.Apply(ctx, records, upTo)
 }
 
-// Apply takes in a peer's changes.
+// Apply merges a peer's changes.
 func (r *Replica) Apply(_ context.Context, records []*crdt.Record, upTo crdt.Vector) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, came := range records {
-		merged, outcome, _, err := crdt.Merge(r.keys[string(came.Key)], came)
+	for _, incoming := range records {
+		merged, outcome, _, err := crdt.Merge(r.keys[string(incoming.Key)], incoming)
 		if err != nil {
 			return fmt.Errorf("apply change: %w", err)
 		}
-		r.clock.High = max(r.clock.High, came.Stamp)
+		r.clock.High = max(r.clock.High, incoming.Stamp)
 		if outcome != crdt.Kept {
-			own := *merged // not the message that it came in
+			own := *merged // copy, so that the message buffer is not retained
 			own.Key, own.Value, own.Meta = bytes.Clone(own.Key), bytes.Clone(own.Value), bytes.Clone(own.Meta)
 			r.addLocked(&own)
 		}
@@ -143,21 +143,21 @@ func (r *Replica) Apply(_ context.Context, records []*crdt.Record, upTo crdt.Vec
 	return nil
 }
 
-// SetStable notes what all members have.
+// SetStable records the changes that all members have.
 func (r *Replica) SetStable(v crdt.Vector) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.stable = v
 }
 
-// Stable returns what SetStable was last called with.
+// Stable returns the last argument of SetStable.
 func (r *Replica) Stable() crdt.Vector {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.stable
 }
 
-// digestOf is the part of the digest that a key has.
+// digestOf returns the hash of one key's state.
 func digestOf(rec *crdt.Record) uint64 {
 	if rec == nil {
 		return 0
@@ -178,13 +178,13 @@ func (r *Replica) Digest() string {
 	return fmt.Sprintf("%016x", r.digest)
 }
 
-// SetAway has nothing to do: nothing is forgotten.
+// SetAway does nothing, because this replica never drops tombstones.
 func (r *Replica) SetAway(store.Away) {}
 
-// Beyond is nil: that is only asked by replicas that outlive a start.
+// Beyond returns nil. It matters only for replicas that survive a restart.
 func (r *Replica) Beyond() crdt.Vector { return nil }
 
-// Trust has nothing to do: each start is an incarnation.
+// Trust does nothing, because each start has a new origin.
 func (r *Replica) Trust(context.Context) error { return nil }
 
 // List returns the values below prefix.
@@ -211,7 +211,7 @@ func (r *Replica) Get(key string) ([]byte, bool) {
 	return rec.Value, true
 }
 
-// Tail delivers the history from its beginning, without what have includes.
+// Tail streams the log from its beginning and skips the changes that have includes.
 func (r *Replica) Tail(_ context.Context, have crdt.Vector, _ bool, delay func(crdt.Origin) time.Duration) (exchange.Tail, error) {
 	return &tail{replica: r, delay: delay, have: have.Clone(), heard: make(chan struct{}, 1)}, nil
 }
@@ -220,7 +220,7 @@ type tail struct {
 	replica *Replica
 	delay   func(crdt.Origin) time.Duration
 	next    int
-	pending time.Time // since when changes wait for their delay
+	pending time.Time // when the pending changes started to wait for their delay
 	heard   chan struct{}
 
 	mu   sync.Mutex
@@ -241,8 +241,8 @@ func (t *tail) Close() {}
 
 func (t *tail) Next(ctx context.Context) (store.Frame, error) {
 	for {
-		f, left, changed := t.look()
-		if left == 0 && t.worth(f) {
+		f, left, changed := t.peek()
+		if left == 0 && t.markSent(f) {
 			return f, nil
 		}
 		var after <-chan time.Time
@@ -259,9 +259,9 @@ func (t *tail) Next(ctx context.Context) (store.Frame, error) {
 	}
 }
 
-// worth reports whether the peer lacks something of the frame, which it includes
-// from now on.
-func (t *tail) worth(f store.Frame) bool {
+// markSent adds the frame to the peer's version vector. It returns false if the frame has nothing
+// new for the peer.
+func (t *tail) markSent(f store.Frame) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if len(f.Records) == 0 && t.have.Includes(f.Vector) {
@@ -271,9 +271,8 @@ func (t *tail) worth(f store.Frame) bool {
 	return true
 }
 
-// look returns what is next, or how long it is still to wait for the peer to
-// get it from elsewhere.
-func (t *tail) look() (f store.Frame, left time.Duration, changed <-chan struct{}) {
+// peek returns the next frame, or how long to wait for the peer to get its changes elsewhere.
+func (t *tail) peek() (f store.Frame, left time.Duration, changed <-chan struct{}) {
 	r := t.replica
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -305,7 +304,7 @@ func (t *tail) look() (f store.Frame, left time.Duration, changed <-chan struct{
 	if next == len(r.log) {
 		f.Vector, f.Revision = r.vector, int64(len(r.log))
 	} else {
-		f.Cut = true // no vector is known for the middle of the history
+		f.Cut = true // the version vector is unknown in the middle of the log
 	}
 	return f, 0, r.changed
 }

@@ -17,9 +17,8 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// TestScale runs clusters of the sizes that MOOT_SIM lists and prints how they
-// do. Times are simulated: what a network of 0.2 to 0.4 ms one way and machines
-// without load would show. Bytes are before TLS.
+// TestScale measures clusters of each size in MOOT_SIM. Times are simulated, for idle machines and
+// a one-way latency of 0.2 to 0.4 ms. Byte counts exclude TLS.
 func TestScale(t *testing.T) {
 	sizes := []int{5}
 	if list := os.Getenv("MOOT_SIM"); list != "" {
@@ -54,8 +53,8 @@ type report struct {
 	detected         []time.Duration
 	falseDead        int
 	arrived, all     []time.Duration
-	packets, streams float64 // bytes a second and node
-	memory           float64 // bytes a node
+	packets, streams float64 // bytes per second and node
+	memory           float64 // bytes per node
 }
 
 func (r report) String() string {
@@ -87,7 +86,7 @@ func run(t *testing.T, n int) report {
 		simulate.Pass(time.Minute)
 	}()
 	rounds := 120
-	if n > 100 || os.Getenv("MOOT_SIM") == "" { // where each takes long, or nobody looks
+	if n > 100 || os.Getenv("MOOT_SIM") == "" { // large clusters are slow, and without MOOT_SIM nobody reads the figures
 		rounds = 30
 	}
 	r.formed = form(t, c)
@@ -107,7 +106,7 @@ func heap() float64 {
 	return float64(m.HeapAlloc) + float64(m.StackInuse)
 }
 
-// form starts all nodes, ten a second and more the more there are.
+// form starts all nodes, ten per second at first and faster as the cluster grows.
 func form(t *testing.T, c *simulate.Cluster) time.Duration {
 	t.Helper()
 	began := time.Now()
@@ -161,8 +160,8 @@ func idle(c *simulate.Cluster) (packets, streams float64) {
 	return float64(p1-p0) / per, float64(s1-s0) / per
 }
 
-// spread writes objects of 5 KB at random nodes and returns after which time
-// they arrived at each other node, and at the last.
+// spread writes 5 KB objects at random nodes. It returns the delays until they arrived at each
+// other node, and at the last one.
 func spread(t *testing.T, c *simulate.Cluster, rng *rand.Rand, rounds int) (arrived, all []time.Duration) {
 	t.Helper()
 	value := fmt.Appendf(nil, `{"a":%q}`, strings.Repeat("x", 5000))
@@ -193,8 +192,8 @@ func spread(t *testing.T, c *simulate.Cluster, rng *rand.Rand, rounds int) (arri
 	return arrived, all
 }
 
-// trouble loses one datagram in a hundred and takes nodes off the network for
-// up to 0.7 s, and counts how often a member is held dead that is not.
+// trouble drops 1 % of datagrams and disconnects nodes for up to 0.7 s. It counts how often a live
+// member is declared dead.
 func trouble(t *testing.T, c *simulate.Cluster, rng *rand.Rand, rounds int) int {
 	t.Helper()
 	c.Net.Lose(0.01)
@@ -226,8 +225,8 @@ func trouble(t *testing.T, c *simulate.Cluster, rng *rand.Rand, rounds int) int 
 	return wrong
 }
 
-// deaths takes the power from nodes, one after the other, and returns after
-// which time all others held each dead.
+// deaths powers off nodes one by one, and returns how long it took until all others considered each
+// one dead.
 func deaths(t *testing.T, c *simulate.Cluster, rng *rand.Rand) []time.Duration {
 	t.Helper()
 	var out []time.Duration

@@ -22,14 +22,14 @@ type clients struct {
 
 	mu      sync.Mutex
 	calls   []history.Call
-	nothing []history.Call // that surely did nothing, as there was no leader
+	nothing []history.Call // calls that certainly had no effect, because there was no leader
 }
 
 const (
 	clientsAtOnce = 5
 	callWithin    = 10 * time.Second
 	objects       = 6  // at a time
-	callsMost     = 80 // to an object, after which there is another one
+	maxCalls      = 80 // per object; then a new object replaces it
 )
 
 func (m *machines) clients(seed uint64) *clients {
@@ -44,7 +44,7 @@ func (m *machines) clients(seed uint64) *clients {
 	return c
 }
 
-// end stops the clients and returns what they did.
+// end stops the clients and returns their calls.
 func (c *clients) end() []history.Call {
 	c.stop()
 	c.group.Wait()
@@ -61,7 +61,7 @@ func (c *clients) add(call history.Call) {
 func (c *clients) key(rng *rand.Rand) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return fmt.Sprintf("/registry/configmaps/default/%d-%d", len(c.calls)/(objects*callsMost), rng.IntN(objects))
+	return fmt.Sprintf("/registry/configmaps/default/%d-%d", len(c.calls)/(objects*maxCalls), rng.IntN(objects))
 }
 
 type client struct {
@@ -97,7 +97,8 @@ func (c *client) run(ctx context.Context) {
 	}
 }
 
-// do makes a call and notes what came of it. One that surely did nothing is noted apart.
+// do makes a call and records its outcome. Calls that certainly had no effect are recorded
+// separately.
 func (c *client) do(ctx context.Context, s *store.Store, call history.Call) {
 	ctx, cancel := context.WithTimeout(ctx, callWithin)
 	defer cancel()

@@ -1,8 +1,8 @@
-// Package hours lets clusters of real members live through hours of faults in minutes.
+// Package hours tests clusters of real members under hours of simulated faults, which take minutes
+// of real time.
 //
-// Its tests run the agents, the shared history and the stores as they are, on a
-// network and disks in memory and in a bubble of simulated time. Nodes lose their power
-// or their process, links break, and the cluster falls into parts, while clients write
-// and read through all nodes. What the clients were told has to fit one history, and in
-// the end all members have the same.
+// The tests run the unmodified agents, shared history and stores on an in-memory network and
+// in-memory disks, inside a testing/synctest bubble. Nodes lose power or are killed, links break
+// and the network is partitioned, while clients write and read through all nodes. The responses
+// that clients get must fit one history, and all members must end with the same state.
 package hours

@@ -9,8 +9,8 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// TestFarMembers: over links with long round trips one member leads for good, and what it
-// has answered another one has as well.
+// TestFarMembers checks that the leader stays stable over links with long round trips, and that
+// another member has every write that it confirmed.
 func TestFarMembers(t *testing.T) {
 	for _, roundTrip := range []time.Duration{200 * time.Millisecond, 400 * time.Millisecond, 500 * time.Millisecond} {
 		t.Run(roundTrip.String(), func(t *testing.T) {
@@ -19,7 +19,7 @@ func TestFarMembers(t *testing.T) {
 				m.Net.Far(roundTrip/2, roundTrip/20)
 				leader := m.Nodes[0]
 				simulate.Pass(time.Minute)
-				m.await("one part", func() bool { return m.one(m.Nodes) })
+				m.await("one part", func() bool { return m.united(m.Nodes) })
 				terms := len(m.of(leader).Position().Terms)
 				for i := range 60 {
 					began := time.Now()
@@ -39,7 +39,7 @@ func TestFarMembers(t *testing.T) {
 					t.Error("a write that was answered is gone with its leader")
 				}
 				m.start(leader)
-				m.await("one part again", func() bool { return m.one(m.Nodes) })
+				m.await("one part again", func() bool { return m.united(m.Nodes) })
 			})
 		})
 	}

@@ -26,8 +26,8 @@ func (d diskWithRoom) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{TotalBytes: 1 << 30, AvailBytes: 1 << 30}, nil
 }
 
-// TestLeadersDiskFills: the oldest member gives up the lead for good when its disk is full,
-// of the history and of the cluster, though it has run for longer than the others.
+// TestLeadersDiskFills checks that the oldest member permanently gives up leadership of the history
+// and of the cluster when its disk is full.
 func TestLeadersDiskFills(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var full atomic.Bool
@@ -42,14 +42,14 @@ func TestLeadersDiskFills(t *testing.T) {
 			simulate.Pass(10 * time.Second)
 			m.start(n)
 		}
-		m.await("one part", func() bool { return m.one(m.Nodes) })
+		m.await("one part", func() bool { return m.united(m.Nodes) })
 		leads := func() bool { l, ok := rest[1].Agent.Leader(); return ok && l.Name == oldest.Name }
 		if !leads() {
 			t.Fatalf("%s does not lead", oldest.Name)
 		}
 		full.Store(true)
 		m.await("another leads", func() bool { return !leads() })
-		m.Net.Reset(oldest.Addr.Addr()) // members tell each other how old they are
+		m.Net.Reset(oldest.Addr.Addr()) // members exchange their ages on reconnect
 		for range 30 {
 			simulate.Pass(time.Second)
 			if leads() {
@@ -58,15 +58,15 @@ func TestLeadersDiskFills(t *testing.T) {
 		}
 		m.put(rest[0], "written", "meanwhile")
 		full.Store(false)
-		m.await("one part again", func() bool { return m.one(m.Nodes) })
+		m.await("one part again", func() bool { return m.united(m.Nodes) })
 		if leads() {
 			t.Errorf("%s leads in the end", oldest.Name)
 		}
 	})
 }
 
-// TestFollowersDiskFills: the only other member copies nothing any more, though it is alive
-// and answers. The leader goes on without it.
+// TestFollowersDiskFills checks that the leader continues alone if the only other member is alive
+// and answers but can no longer replicate.
 func TestFollowersDiskFills(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var full atomic.Bool
@@ -85,6 +85,6 @@ func TestFollowersDiskFills(t *testing.T) {
 			}
 		}
 		full.Store(false)
-		m.await("one part again", func() bool { return m.one(m.Nodes) })
+		m.await("one part again", func() bool { return m.united(m.Nodes) })
 	})
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/mootkube/moot/testbed/history"
 )
 
-// TestHours has clusters of three to five nodes live through faults of one node or link
-// at a time, MOOT_HOURS node-hours of them altogether, from seed MOOT_SEED on. Clients on
-// all nodes are answered as by one etcd.
+// TestHours runs clusters of three to five nodes with one node or link fault at a time, for a total
+// of MOOT_HOURS node-hours, starting at seed MOOT_SEED. Clients on all nodes must get the same
+// responses as from a single etcd.
 func TestHours(t *testing.T) {
 	goal, seed := time.Hour, uint64(1)
 	if n, err := strconv.ParseFloat(os.Getenv("MOOT_HOURS"), 64); err == nil {
@@ -33,9 +33,9 @@ func TestHours(t *testing.T) {
 	t.Logf("%v of nodes in %v", lived.Round(time.Minute), time.Since(began).Round(time.Second))
 }
 
-const faults = 20 // in the life of one cluster
+const faults = 20 // per cluster
 
-// live returns for how long the nodes have lived, all together.
+// live runs one cluster and returns the total running time of its nodes.
 func live(t *testing.T, seed uint64) (lived time.Duration) {
 	nodes := 3 + int(seed%3) //nolint:gosec // small
 	var calls, nothing []history.Call
@@ -45,11 +45,11 @@ func live(t *testing.T, seed uint64) (lived time.Duration) {
 		c := m.clients(seed)
 		for range faults {
 			done = append(done, fmt.Sprint(time.Since(c.began), ": ", m.fault()))
-			m.await("all is well again", func() bool { return m.one(m.Nodes) })
+			m.await("all is well again", func() bool { return m.united(m.Nodes) })
 			simulate.Pass(time.Duration(m.rng.Int64N(int64(20 * time.Second))))
 		}
 		calls, nothing = c.end(), c.nothing
-		m.await("all is well in the end", func() bool { return m.one(m.Nodes) })
+		m.await("all is well in the end", func() bool { return m.united(m.Nodes) })
 		lived = time.Since(c.began) * time.Duration(nodes)
 	})
 	violations, undecided := history.CheckObjects(calls, time.Minute)
@@ -72,7 +72,7 @@ func live(t *testing.T, seed uint64) (lived time.Duration) {
 	return lived
 }
 
-// fault does something to one node, or to the link between two, and mends it.
+// fault breaks one node, or the link between two, and repairs it.
 func (m *machines) fault() (what string) {
 	n := m.Nodes[m.rng.IntN(len(m.Nodes))]
 	away := time.Duration(m.rng.Int64N(int64(15 * time.Second)))

@@ -14,9 +14,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// TestInterruptedWrite: the leader fails during a write that nobody else has, and its client
-// is told that the outcome is not known. What is written to the object meanwhile, with
-// success, stays when that leader is back.
+// TestInterruptedWrite lets the leader fail during a write that no other member has, so its client
+// gets an unknown outcome. Later successful writes to the object must survive that leader's return.
 func TestInterruptedWrite(t *testing.T) {
 	key := []byte(objectsFrom + "it")
 	object := func(uid, data string) store.Op {
@@ -40,11 +39,11 @@ func TestInterruptedWrite(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m := newMachines(t, 3, 1, nil)
 				leader, next := m.Nodes[0], m.Nodes[1]
-				m.machine[leader].wrong.Store(int64(time.Minute)) // its stamps count as the later ones
+				m.machine[leader].wrong.Store(int64(time.Minute)) // its timestamps count as later
 				if c.before != nil {
 					m.do(next, *c.before)
 				}
-				m.await("all have it", func() bool { return m.one(m.Nodes) })
+				m.await("all have it", func() bool { return m.united(m.Nodes) })
 				simulate.Pass(10 * time.Second)
 				m.Net.Dark(leader.Addr.Addr())
 				ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
@@ -56,7 +55,7 @@ func TestInterruptedWrite(t *testing.T) {
 				simulate.Pass(10 * time.Second)
 				m.do(next, c.next)
 				m.start(leader)
-				m.await("one part", func() bool { return m.one(m.Nodes) })
+				m.await("one part", func() bool { return m.united(m.Nodes) })
 				conflicts, err := m.of(next).Conflicts(t.Context())
 				if err != nil {
 					t.Fatal(err)
@@ -77,8 +76,8 @@ func TestInterruptedWrite(t *testing.T) {
 	}
 }
 
-// TestInterruptedMerge: the leader fails while it takes over what another part has answered.
-// That is merged with what is written meanwhile, though the leader's own last writes lose.
+// TestInterruptedMerge lets the leader fail while it merges another side's confirmed writes. They
+// must still be merged with later writes, although the leader's own last writes lose.
 func TestInterruptedMerge(t *testing.T) {
 	object := func(data string) store.Op {
 		return store.Op{Kind: store.OpPut, Key: []byte(objectsFrom + "it"), Value: fmt.Appendf(nil,
@@ -88,8 +87,8 @@ func TestInterruptedMerge(t *testing.T) {
 		m := newMachines(t, 3, 1, nil)
 		leader, next, apart := m.Nodes[0], m.Nodes[1], m.Nodes[2]
 		m.do(leader, object(`"a":"0"`))
-		m.await("all have it", func() bool { return m.one(m.Nodes) })
-		m.cut(apart)
+		m.await("all have it", func() bool { return m.united(m.Nodes) })
+		m.partition(apart)
 		m.do(apart, object(`"a":"0","b":"1"`))
 		m.Net.Far(50*time.Millisecond, time.Millisecond)
 		simulate.Pass(time.Second)
@@ -104,9 +103,9 @@ func TestInterruptedMerge(t *testing.T) {
 		m.do(next, object(`"a":"0","c":"2"`))
 		m.Net.Heal()
 		m.start(leader)
-		m.await("two are one part", func() bool { return m.one(m.Nodes[:2]) })
+		m.await("two are one part", func() bool { return m.united(m.Nodes[:2]) })
 		m.start(apart)
-		m.await("all are", func() bool { return m.one(m.Nodes) })
+		m.await("all are", func() bool { return m.united(m.Nodes) })
 		if got := m.value(next, "it"); !strings.Contains(got, `"b":"1"`) || !strings.Contains(got, `"c":"2"`) {
 			t.Errorf("an answered update is gone: %s", got)
 		}

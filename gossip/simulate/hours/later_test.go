@@ -23,10 +23,10 @@ func (m *machines) value(n *simulate.Node, name string) string {
 	return string(r.KVs[0].Value)
 }
 
-// TestLaterEditStays: from the moment that both sides of a partition take writes, the
-// later of two edits stays, whichever side the leader of before is on. The clock of a
-// member that leads neither side does not matter.
-func TestLaterEditStays(t *testing.T) {
+// TestLaterEditWins checks that the later of two edits wins once both sides of a partition accept
+// writes, whichever side has the previous leader. The clock of a member that leads neither side
+// does not matter.
+func TestLaterEditWins(t *testing.T) {
 	for away := range 3 {
 		for _, awayFirst := range []bool{false, true} {
 			for _, ahead := range []time.Duration{0, time.Minute} {
@@ -46,9 +46,9 @@ func laterEditStays(t *testing.T, away int, awayFirst bool, ahead time.Duration)
 	m.machine[m.Nodes[2]].wrong.Store(int64(ahead))
 	first, second := m.Nodes[(away+1)%3], m.Nodes[away]
 	m.put(first, "edited", "before")
-	m.await("all have it", func() bool { return m.one(m.Nodes) })
+	m.await("all have it", func() bool { return m.united(m.Nodes) })
 	simulate.Pass(10 * time.Second) // clocks are compared
-	m.cut(m.Nodes[away])
+	m.partition(m.Nodes[away])
 	if awayFirst {
 		first, second = second, first
 	}
@@ -56,7 +56,7 @@ func laterEditStays(t *testing.T, away int, awayFirst bool, ahead time.Duration)
 	simulate.Pass(10 * time.Millisecond)
 	m.put(second, "edited", "later")
 	m.Net.Heal()
-	m.await("one part again", func() bool { return m.one(m.Nodes) })
+	m.await("one part again", func() bool { return m.united(m.Nodes) })
 	if got := m.value(first, "edited"); !strings.Contains(got, "later") {
 		t.Errorf("the later edit is gone: %s", got)
 	}

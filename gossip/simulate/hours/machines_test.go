@@ -21,15 +21,15 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// machines are the nodes of a cluster with real stores on disks in memory. They belong
-// to one goroutine, but for store.
+// machines are the nodes of a cluster, with real stores on in-memory disks. Only store is safe for
+// concurrent use.
 type machines struct {
 	*simulate.Cluster
 	t       *testing.T
 	rng     *rand.Rand
-	dir     string // for what a boot clears
+	dir     string // for files that a reboot clears
 	change  func(*store.Config)
-	explain func(key string) string // what was done to an object; may be nil
+	explain func(key string) string // describes the history of an object; may be nil
 	machine map[*simulate.Node]*machine
 
 	mu sync.Mutex
@@ -40,7 +40,7 @@ type machines struct {
 type machine struct {
 	name  string
 	disk  *vfs.MemFS
-	image *vfs.MemFS   // of the disk, some time ago
+	image *vfs.MemFS   // an earlier copy of the disk
 	wrong atomic.Int64 // how far the clock is ahead
 	store *store.Store
 	ran   chan error
@@ -48,11 +48,11 @@ type machine struct {
 	in    chan struct{} // closed when it serves, or has given up
 }
 
-// firstDay is later than the first revision that there can be. A bubble's time begins
-// before it.
+// firstDay moves the clock into the range of revisions. A synctest bubble's clock starts before
+// that range.
 const firstDay = 27 * 365 * 24 * time.Hour
 
-// newMachines starts n nodes and waits until they are one.
+// newMachines starts n nodes and waits until they form one cluster.
 func newMachines(t *testing.T, n int, seed uint64, change func(*store.Config)) *machines {
 	t.Helper()
 	simulate.Pass(firstDay)
@@ -82,9 +82,9 @@ func newMachines(t *testing.T, n int, seed uint64, change func(*store.Config)) *
 	})
 	for _, node := range m.Nodes {
 		m.start(node)
-		simulate.Pass(time.Millisecond) // births differ
+		simulate.Pass(time.Millisecond) // so that start times differ
 	}
-	m.await("one part", func() bool { return m.one(m.Nodes) })
+	m.await("one part", func() bool { return m.united(m.Nodes) })
 	for _, node := range m.Nodes {
 		m.do(node, store.Op{Kind: store.OpPut, Key: []byte("/moot/members/" + node.Name), Value: fmt.Appendf(nil,
 			`{"number":%d,"address":%q,"version":"v1.0.0"}`, node.Number, node.Addr)})
@@ -102,7 +102,7 @@ func (m *machines) await(what string, cond func() bool) time.Duration {
 	return took
 }
 
-// differences lists what the nodes do not have alike.
+// differences lists the keys on which the nodes differ.
 func (m *machines) differences() (out string) {
 	all := map[string]map[string]string{} // key → node → value
 	for _, n := range m.Nodes {
@@ -151,7 +151,7 @@ func (m *machines) standings() (out string) {
 	return out
 }
 
-// do writes, again where a leader has gone meanwhile: that does no harm.
+// do performs an idempotent write and retries it if the leader has changed.
 func (m *machines) do(n *simulate.Node, op store.Op) {
 	m.t.Helper()
 	for {
@@ -167,9 +167,9 @@ func (m *machines) do(n *simulate.Node, op store.Op) {
 
 func (m *machines) of(n *simulate.Node) *store.Store { return m.machine[n].store }
 
-// one reports whether nodes hold each other alive, and nobody else, and are at one place
+// united reports whether the nodes consider exactly each other alive and are at the same position
 // in one history.
-func (m *machines) one(nodes []*simulate.Node) bool {
+func (m *machines) united(nodes []*simulate.Node) bool {
 	first := m.of(nodes[0])
 	for _, n := range nodes {
 		alive, s := 0, m.of(n)
@@ -192,8 +192,8 @@ func (m *machine) now() time.Time { return time.Now().Add(time.Duration(m.wrong.
 
 func (m *machines) runFile(n *simulate.Node) string { return filepath.Join(m.dir, n.Name) }
 
-// start starts a node as its daemon does: it serves once it has caught up with those
-// that it reaches.
+// start starts a node like its daemon does: it serves once it has caught up with the members that
+// it can reach.
 func (m *machines) start(n *simulate.Node) {
 	m.t.Helper()
 	own := m.machine[n]
@@ -232,11 +232,11 @@ func (m *machines) start(n *simulate.Node) {
 		case <-ctx.Done():
 			return
 		}
-		_ = agent.CatchUp(ctx) // who is not reached is waited for in vain
+		_ = agent.CatchUp(ctx) // unreachable members time out
 	}(n.Agent)
 }
 
-// stop ends a node in good order.
+// stop shuts a node down cleanly.
 func (m *machines) stop(n *simulate.Node) {
 	m.t.Helper()
 	if n.Agent == nil {
@@ -258,15 +258,15 @@ func (m *machines) stop(n *simulate.Node) {
 	}
 }
 
-// kill ends a node as kill -9 does: what it has written is on disk.
+// kill ends a node like kill -9: its writes still reach the disk.
 func (m *machines) kill(n *simulate.Node) {
 	m.t.Helper()
 	m.Net.Reset(n.Addr.Addr())
 	m.cutShort(n, 100)
 }
 
-// crash ends a node as a loss of power does: its peers hear nothing more, and some of
-// what was not synced is lost.
+// crash simulates a power loss: the node's peers receive nothing more, and some unsynced data is
+// lost.
 func (m *machines) crash(n *simulate.Node) {
 	m.t.Helper()
 	m.cutShort(n, m.rng.IntN(101))
@@ -277,11 +277,11 @@ func (m *machines) crash(n *simulate.Node) {
 
 func (m *machines) cutShort(n *simulate.Node, kept int) {
 	m.t.Helper()
-	m.Net.Dark(n.Addr.Addr()) // it says nothing while it is cleared away
+	m.Net.Dark(n.Addr.Addr()) // it must send nothing during cleanup
 	own := m.machine[n]
 	after := own.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: kept, RNG: m.rng})
 	run, err := os.ReadFile(m.runFile(n))
-	if err != nil && !errors.Is(err, os.ErrNotExist) { // there is none while a store is in doubt
+	if err != nil && !errors.Is(err, os.ErrNotExist) { // absent while a store is suspected of being restored
 		m.t.Fatal(err)
 	}
 	m.stop(n)

@@ -8,7 +8,8 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// TestManyMembers: where more members are alive than a term has, terms last as well.
+// TestManyMembers checks that terms are stable when there are more live members than a term can
+// have.
 func TestManyMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMachines(t, 9, 1, nil)

@@ -41,8 +41,8 @@ func (m *machines) has(n *simulate.Node, name string) bool {
 	return len(r.KVs) > 0
 }
 
-// cut separates some nodes from the others and waits until both sides go on.
-func (m *machines) cut(some ...*simulate.Node) {
+// partition separates some nodes from the others and waits until both sides accept writes.
+func (m *machines) partition(some ...*simulate.Node) {
 	m.t.Helper()
 	var addrs []netip.Addr
 	var rest []*simulate.Node
@@ -54,13 +54,13 @@ func (m *machines) cut(some ...*simulate.Node) {
 		}
 	}
 	m.Net.Cut(addrs...)
-	m.await("two parts", func() bool { return m.one(some) && m.one(rest) })
+	m.await("two parts", func() bool { return m.united(some) && m.united(rest) })
 }
 
 func member(n *simulate.Node, of []*simulate.Node) bool { return slices.Contains(of, n) }
 
-// forgot reports whether a node has forgotten deletes that one which had so much has not
-// seen.
+// forgot reports whether a node has dropped tombstones that a replica with the version vector had
+// has not seen.
 func (m *machines) forgot(n *simulate.Node, had crdt.Vector) bool {
 	tail, err := m.of(n).Tail(m.t.Context(), had)
 	if err == nil {
@@ -69,9 +69,8 @@ func (m *machines) forgot(n *simulate.Node, had crdt.Vector) bool {
 	return errors.Is(err, store.ErrForgotten)
 }
 
-// TestLongPartition: deletes are remembered for a moment only, and for the members that
-// are away until they are back. So on both sides what was deleted stays deleted, and
-// nothing that was written is lost.
+// TestLongPartition keeps tombstones only briefly, except for those that absent members still need.
+// On both sides, deleted objects must stay deleted and no write may be lost.
 func TestLongPartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMachines(t, 3, 1, func(cfg *store.Config) { cfg.TombstoneKeep, cfg.HistoryEntries = 1, 10 })
@@ -80,9 +79,9 @@ func TestLongPartition(t *testing.T) {
 			m.put(n1, fmt.Sprint("old-", i), "1")
 		}
 		had := m.of(n1).Vector()
-		m.await("all have it", func() bool { return m.one(m.Nodes) })
-		m.cut(n3)
-		simulate.Pass(15 * time.Minute) // those who are away have heard of nothing since
+		m.await("all have it", func() bool { return m.united(m.Nodes) })
+		m.partition(n3)
+		simulate.Pass(15 * time.Minute) // the absent members have received nothing since
 		for i, n := range []*simulate.Node{n1, n3} {
 			m.delete(n, fmt.Sprint("old-", i))
 			m.put(n, "new-"+n.Name, "1")
@@ -97,7 +96,7 @@ func TestLongPartition(t *testing.T) {
 			t.Error("a delete is forgotten that a member which is away has not seen")
 		}
 		m.Net.Heal()
-		m.await("one part again", func() bool { return m.one(m.Nodes) })
+		m.await("one part again", func() bool { return m.united(m.Nodes) })
 		for name, there := range map[string]bool{"old-0": false, "old-1": false, "old-2": true, "old-3": true, "new-n1": true, "new-n3": true} {
 			if m.has(n2, name) != there {
 				t.Errorf("%s is there: %v, want %v", name, !there, there)
@@ -110,22 +109,21 @@ func TestLongPartition(t *testing.T) {
 	})
 }
 
-// TestParts has clusters fall into parts again and again, from seed MOOT_SEED on, while
-// both sides create, change and delete. In the end each object is as its last writer was
-// told.
-func TestParts(t *testing.T) {
+// TestPartitions partitions clusters repeatedly, starting at seed MOOT_SEED, while both sides
+// create, change and delete objects. In the end each object must match its last confirmed write.
+func TestPartitions(t *testing.T) {
 	first, count := seeds(t, 2)
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				// Deletes are forgotten when all have them. By age they would be at once, where
-				// clocks are hours wrong.
+				// Drop tombstones only when all members have them. With clocks that are hours
+				// wrong, an age limit would drop them immediately.
 				m := newMachines(t, 3+int(seed%3), seed, func(cfg *store.Config) { cfg.HistoryEntries = 50 }) //nolint:gosec // small
-				p := &parting{machines: m, want: map[string]string{}, trace: map[string][]string{}}
+				p := &partitioner{machines: m, want: map[string]string{}, trace: map[string][]string{}}
 				m.explain = p.explain
 				for range 8 {
 					p.change()
-					p.part()
+					p.split()
 				}
 				p.check()
 			})
@@ -148,26 +146,26 @@ func seeds(t *testing.T, few uint64) (first, count uint64) {
 	return first, count
 }
 
-// parting writes to a cluster that falls into parts. Each object is written to on one
-// side only while there are two.
-type parting struct {
+// partitioner writes to a cluster that is partitioned repeatedly. During a partition, each object
+// is written on one side only.
+type partitioner struct {
 	*machines
 	want  map[string]string // object → value, empty for one that was deleted
 	names []string
-	trace map[string][]string // object → what was done to it, and to the nodes under ""
+	trace map[string][]string // object → its history; "" → the history of the nodes
 }
 
-func (p *parting) say(name, format string, args ...any) {
+func (p *partitioner) say(name, format string, args ...any) {
 	p.trace[name] = append(p.trace[name], time.Now().Format("15:04:05.000 ")+fmt.Sprintf(format, args...))
 }
 
-func (p *parting) explain(key string) string {
+func (p *partitioner) explain(key string) string {
 	return strings.Join(p.trace[strings.TrimPrefix(key, objectsFrom)], "\n") + "\nmeanwhile:\n" + strings.Join(p.trace[""], "\n") + "\n"
 }
 
-// change does something to a node while the others have all that it has: it gets an
-// empty disk, or the one that it had some time ago, or a clock that is wrong.
-func (p *parting) change() {
+// change gives a node an empty disk, a restored older disk or a wrong clock, at a time when the
+// others have all of its changes.
+func (p *partitioner) change() {
 	n := p.Nodes[p.rng.IntN(len(p.Nodes))]
 	own := p.machine[n]
 	what := p.rng.IntN(6)
@@ -188,19 +186,19 @@ func (p *parting) change() {
 	p.say("", "change %d of %s, whose clock is %v wrong", what, n.Name, time.Duration(own.wrong.Load()))
 	if n.Agent == nil {
 		p.start(n)
-		p.await("it is back", func() bool { return p.one(p.Nodes) })
+		p.await("it is back", func() bool { return p.united(p.Nodes) })
 	}
 }
 
-// part separates some nodes for a while.
-func (p *parting) part() {
+// split separates some nodes for a while.
+func (p *partitioner) split() {
 	order := p.rng.Perm(len(p.Nodes))
 	some := make([]*simulate.Node, 1+p.rng.IntN(len(order)-1))
 	for i := range some {
 		some[i] = p.Nodes[order[i]]
 	}
 	side := map[string]*simulate.Node{}
-	p.cut(some...)
+	p.partition(some...)
 	p.say("", "parts: %s", p.standings())
 	for range 2 {
 		for range 60 {
@@ -214,11 +212,11 @@ func (p *parting) part() {
 	}
 	p.Net.Heal()
 	p.say("", "healed")
-	p.await("one part again", func() bool { return p.one(p.Nodes) })
+	p.await("one part again", func() bool { return p.united(p.Nodes) })
 }
 
 // write does something to one object, through a node of the side that it belongs to.
-func (p *parting) write(side map[string]*simulate.Node, n *simulate.Node, some []*simulate.Node) {
+func (p *partitioner) write(side map[string]*simulate.Node, n *simulate.Node, some []*simulate.Node) {
 	p.t.Helper()
 	name := fmt.Sprint("c", len(p.names))
 	if len(p.names) > 0 && p.rng.IntN(3) > 0 {
@@ -242,7 +240,7 @@ func (p *parting) write(side map[string]*simulate.Node, n *simulate.Node, some [
 	p.say(name, "%s puts %s", n.Name, p.want[name])
 }
 
-func (p *parting) check() {
+func (p *partitioner) check() {
 	p.t.Helper()
 	r, err := p.of(p.Nodes[0]).Range(p.t.Context(), store.RangeRequest{Key: []byte(objectsFrom), End: []byte(objectsFrom + "\xff")})
 	if err != nil {

@@ -9,14 +9,14 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// TestReadAfterTakeover: the next leader answers no read before it shows what the last one
-// had answered, though it got that from another member.
+// TestReadAfterTakeover checks that a new leader answers no read before the previous leader's
+// confirmed writes are visible, even if it got them from another member.
 func TestReadAfterTakeover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMachines(t, 3, 1, nil)
 		leader, next := m.Nodes[0], m.Nodes[1]
 		m.put(next, "written", "before")
-		m.await("all have it", func() bool { return m.one(m.Nodes) })
+		m.await("all have it", func() bool { return m.united(m.Nodes) })
 		simulate.Pass(10 * time.Second)
 		m.Net.Break(leader.Addr.Addr(), next.Addr.Addr())
 		m.put(leader, "written", "last")

@@ -11,14 +11,14 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// TestSlowWitness: the leader dies just after one member has confirmed a write, and that
-// one stands still for a moment. The others do not go on without it.
+// TestSlowWitness lets the leader die just after one member has confirmed a write, and pauses that
+// member briefly. The others must wait for it.
 func TestSlowWitness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMachines(t, 3, 1, nil)
 		leader, next, witness := m.Nodes[0], m.Nodes[1], m.Nodes[2]
 		m.put(next, "written", "before")
-		m.await("all have it", func() bool { return m.one(m.Nodes) })
+		m.await("all have it", func() bool { return m.united(m.Nodes) })
 		simulate.Pass(10 * time.Second)
 		if first := m.of(next).Position().Terms.Last().Leader; first != leader.Number {
 			t.Fatalf("node %d leads, not %s", first, leader.Name)
@@ -42,8 +42,8 @@ func TestSlowWitness(t *testing.T) {
 	})
 }
 
-// TestSilentVoter: one member fails, and the only other one falls silent while the leader
-// begins the next term with it. The leader does not answer alone before it holds it dead.
+// TestSilentVoter lets one member fail. The only other one falls silent while the leader begins the
+// next term with it. The leader must not confirm writes alone before it considers that member dead.
 func TestSilentVoter(t *testing.T) {
 	for _, after := range []time.Duration{0, 400 * time.Millisecond, 800 * time.Millisecond, 1200 * time.Millisecond} {
 		t.Run(after.String(), func(t *testing.T) {

@@ -2,18 +2,17 @@ package model
 
 import "slices"
 
-// action is something that can happen to node i. Each happens at once. Messages
-// between two actions may be late or lost: one that never has its effect was
-// lost, one that has it after others was late.
+// action is an atomic step of node i. Messages are not modelled separately: an action that never
+// happens stands for a lost message, and one that happens after others for a late message.
 type action struct {
 	name   string
 	can    func(s *state, i, j int) bool
 	do     func(s *state, i, j int)
 	target target
-	fault  Fault // its kind; 0: none, so it is not counted
+	fault  Fault // 0 if the action is not a fault
 }
 
-// target says what j of an action is.
+// target says what the argument j of an action refers to.
 type target uint8
 
 const (
@@ -29,8 +28,8 @@ type model struct {
 	Config
 
 	decide   decisions
-	protocol []action // what nodes do by themselves, most urgent first
-	others   []action // what clients and faults do
+	protocol []action // steps that nodes take on their own, most urgent first
+	others   []action // client requests, faults and repairs
 }
 
 func newModel(c Config) *model {
@@ -73,8 +72,7 @@ type step struct {
 	i, j   int
 }
 
-// next calls yield with each state that can follow s. The state is yield's only
-// until it returns.
+// next calls yield with each state that can follow s. The state is valid only during the call.
 func (m *model) next(s *state, yield func(t *state, by step)) {
 	var t state
 	for _, actions := range [][]action{m.others, m.protocol} {

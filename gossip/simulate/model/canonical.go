@@ -1,8 +1,8 @@
 package model
 
-// canonical brings a state into the one form that stands for all equal ones:
-// without what no longer matters, and with the terms in use numbered from 1. So
-// a check needs no limit on terms or faults.
+// canonical normalizes a state, so that equivalent states are equal. It clears fields that no
+// longer matter and renumbers the terms in use from 1. A check therefore needs no limit on terms or
+// faults.
 func (m *model) canonical(s *state) {
 	var promised, written termSet
 	for i := range m.Nodes {
@@ -44,7 +44,7 @@ func (m *model) canonical(s *state) {
 	m.renumberTerms(s, &number)
 }
 
-// renumberTerms gives each term another number; 0: it is forgotten.
+// renumberTerms maps each term t to number[t]. A term that maps to 0 is dropped.
 func (m *model) renumberTerms(s *state, number *[maxTerms]uint8) {
 	leaders, takeover, names := s.leaders, s.takeover, s.names
 	s.leaders, s.takeover, s.names = [maxTerms]uint8{}, [maxTerms]termSet{}, [maxTerms]uint8{}
@@ -65,7 +65,7 @@ func (m *model) renumberTerms(s *state, number *[maxTerms]uint8) {
 	}
 }
 
-// makeYoungest numbers the nodes anew, with node i as the last.
+// makeYoungest renumbers the nodes so that node i is the last.
 func (m *model) makeYoungest(s *state, i int) {
 	number := func(k int) int {
 		switch {

@@ -2,20 +2,20 @@ package model
 
 import "hash/maphash"
 
-// Result says what a check explored, and what it found.
+// Result reports how much a check explored and what it found.
 type Result struct {
 	States int
-	Steps  int // to the state that takes most of them
+	Steps  int // depth of the search
 	// Complete is false if the check ended at Config.MaxStates.
 	Complete bool
-	// Broken is the first property that does not hold, with the shortest way to it.
+	// Broken is the first violated property. Trace is the shortest path to the violation.
 	Broken Property
 	Trace  []string
 }
 
-// search explores the states breadth first. It remembers a fingerprint of 64 bits
-// of each, and that of the state before. Two of 100 million states share one, so
-// that one of them is not explored, with a probability of 1 in 4,000.
+// search explores the states breadth first. For each state it stores a 64-bit fingerprint and the
+// fingerprint of its predecessor. Among 100 million states, the probability of a collision, which
+// leaves a state unexplored, is 1 in 4,000.
 type search struct {
 	*model
 
@@ -76,7 +76,7 @@ func (s *search) explore(level frontier, r *Result) (next frontier) {
 	return next
 }
 
-// frontier holds the states that take the same number of steps, in chunks.
+// frontier holds the states at one depth, in chunks.
 type frontier [][]state
 
 const chunkSize = 4096
@@ -126,7 +126,7 @@ func (s *search) expand(from *state, next *frontier) (bad *violation) {
 	return bad
 }
 
-// checkState checks what must hold in every state.
+// checkState checks the invariants of a state.
 func (s *search) checkState(t *state) {
 	if !s.ConfirmAll {
 		s.checkLeaders(t)

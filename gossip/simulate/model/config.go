@@ -1,15 +1,16 @@
 package model
 
-// Config is what one check explores.
+// Config describes one check.
 type Config struct {
 	Nodes  int // 2 to 4
-	Writes int // that clients ask for, at most 4; all change one object
-	// Faults that happen, in any order, up to MaxFaults of them; 0: any number.
+	Writes int // number of client writes, at most 4; all change the same object
+	// Faults lists the kinds of faults that can happen, in any order. MaxFaults limits their
+	// number; 0 means no limit.
 	Faults    Fault
 	MaxFaults int
-	// ConfirmAll has leaders acknowledge a write once every member of the term has
-	// stored it, whether their lease runs or not. So writes need no clocks. Reads
-	// would, and are not checked.
+	// ConfirmAll makes leaders acknowledge a write once every member of the term has stored it,
+	// even if the lease has expired. Writes then need no clocks. Reads still would, so they are not
+	// checked.
 	ConfirmAll bool
 	// FastDiscovery makes nodes notice at once who is reachable again. There are
 	// fewer states to explore then.
@@ -18,9 +19,9 @@ type Config struct {
 	Progress bool
 	// Without leaves out one rule of the protocol.
 	Without Rule
-	// MaxStates ends the check early; 0: never. A million states take about 100 MB.
+	// MaxStates ends the check early; 0 means no limit. A million states take about 100 MB.
 	MaxStates int
-	// Report, if set, is told after each step how far the check is.
+	// Report, if set, is called with the progress after each level of the search.
 	Report func(Result)
 }
 
@@ -30,10 +31,10 @@ type Fault uint8
 // The kinds of faults.
 const (
 	Cut          Fault = 1 << iota // a link fails
-	RedundantCut                   // a link fails, and all still reach each other through others
+	RedundantCut                   // a link fails, but all nodes still reach each other indirectly
 	Isolate                        // all links of a node fail at once
-	Pause                          // a node stands still, and continues later; clocks run on
-	Crash                          // a node loses what it has not stored, and starts again later
+	Pause                          // a node is paused and resumes later; clocks keep running
+	Crash                          // a node loses its memory and restarts later
 	Handover                       // a leader steps down
-	LostAnswer                     // a candidate does not hear that a node has promised
+	LostAnswer                     // a candidate does not receive a node's promise
 )

@@ -8,7 +8,7 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// core lets package term decide in the model's place.
+// core replaces the model's decisions with those of package term.
 type core struct{ *model }
 
 func number(i int) crdt.NodeNumber { return crdt.NodeNumber(i + 1) }

@@ -4,7 +4,7 @@
 //
 // # Protocol
 //
-// Each connected part of the cluster has a leader, a term and a fixed member set.
+// Each side of a partition has a leader, a term and a fixed member set.
 // When the set of live members changes, the oldest of them becomes a candidate:
 // it collects promises, merges the members' logs, and opens the next term. A
 // leader acknowledges a write once another member has stored it and its lease on
@@ -21,11 +21,11 @@
 //     members have. So its reads are current.
 //   - TailsLose: a write that was never acknowledged does not undo a later one that
 //     was. Only a crashed or paused leader had the former, at the end of its log.
-//   - PartitionsCompete: a write that was acknowledged in a partition of its own is
+//   - PartitionsCompete: a write that was acknowledged on another side of a partition is
 //     never mistaken for such a tail.
 //   - Together: nodes that reach each other, if only through others, have one leader.
 //   - Progress: from every state the nodes find a leader again without help, in each
-//     part of the network as it is, and in the whole once it has healed.
+//     side of the current partition, and in the whole cluster once it has healed.
 //
 // # Search
 //
@@ -46,7 +46,7 @@
 //
 // # Limits
 //
-// A member takes over a merged log at once. So whoever implements this must keep a
+// A member adopts a merged log atomically. So an implementation must keep a
 // member's own branch until it has all of the leader's log up to the merge.
 //
 // All writes change one object. Clocks run on while a node is paused: two nodes

@@ -11,7 +11,7 @@ func (m *model) crash(s *state, i, _ int)         { s.nodes[i].status = down }
 
 func (m *model) canRestart(s *state, i, _ int) bool { return s.nodes[i].status == down }
 
-// restart starts node i with what is on its disk.
+// restart starts node i from the state on its disk.
 func (m *model) restart(s *state, i, _ int) {
 	n := &s.nodes[i]
 	n.status = running
@@ -57,7 +57,7 @@ func (m *model) isolate(s *state, i, _ int) {
 	}
 }
 
-// canStepDown: a leader may hand over at any time.
+// canStepDown reports whether i is a running leader. A leader may step down at any time.
 func (m *model) canStepDown(s *state, i, _ int) bool {
 	return s.nodes[i].status == running && s.nodes[i].role == leader
 }

@@ -4,9 +4,8 @@ import "slices"
 
 const maxWrites = 4
 
-// entry is a write in a log: the term it was written in, its number, and
-// whether it came in by a merge, and lost there. Terms begin at 1, so the zero
-// value is no entry.
+// entry is a write in a log. It encodes the write's term and number, whether it arrived through a
+// merge, and whether it lost in that merge. Terms begin at 1, so the zero value means no entry.
 type entry uint8
 
 const (
@@ -23,8 +22,8 @@ func (e entry) write() int   { return int(e >> 2 & 3) }
 func (e entry) lost() bool   { return e&lostFlag != 0 }
 func (e entry) merged() bool { return e&mergedFlag != 0 }
 
-// log is a node's log, oldest entry first, with its list of terms: those that
-// were taken over, and those that this node has promised.
+// log is a node's log, oldest entry first. terms lists the terms that it took over and the terms
+// that this node has promised.
 type log struct {
 	entries [maxWrites]entry
 	terms   termSet
@@ -40,7 +39,7 @@ func (l *log) len() int {
 
 func (l *log) add(e entry) { l.entries[l.len()] = e }
 
-// writes are the numbers of the writes in the log.
+// writes returns the numbers of the writes in the log.
 func (l *log) writes() set {
 	var all set
 	for _, e := range l.entries[:l.len()] {
@@ -49,7 +48,7 @@ func (l *log) writes() set {
 	return all
 }
 
-// writtenIn are the terms of the entries.
+// writtenIn returns the terms of the entries.
 func (l *log) writtenIn() termSet {
 	var all termSet
 	for _, e := range l.entries {
@@ -65,7 +64,7 @@ func (l *log) renumberTerms(number *[maxTerms]uint8) {
 	}
 }
 
-// current is the write that made the object's current version; 0: none did.
+// current returns the write that produced the object's current version, or 0.
 func (l *log) current() entry {
 	var last entry
 	for _, e := range l.entries {
@@ -88,15 +87,15 @@ func (l *log) ordered(a, b int) bool {
 	return false
 }
 
-// beginsWith reports whether the entries of other are the first ones of the log.
+// beginsWith reports whether other is a prefix of the log.
 func (l *log) beginsWith(other *log) bool {
 	n := other.len()
 	return slices.Equal(l.entries[:n], other.entries[:n])
 }
 
-// seemsToHave is what remains of the comparison of two logs without takeover
-// revisions: e counts as included if its term is listed and the next one begins
-// after it. Writes are numbered in the order of time, as revisions are.
+// seemsToHave is the faulty comparison of logs that is used without the TakeoverRevision rule: e
+// counts as included if its term is listed and the next term begins after it. Writes are numbered
+// in time order, like revisions.
 func (l *log) seemsToHave(e entry) bool {
 	for _, next := range l.entries[:l.len()] {
 		if next.term() > e.term() && !next.merged() {

@@ -1,8 +1,7 @@
 package model
 
-// mergeLogs returns the log that the new leader n keeps, with what its members
-// have beyond it. It keeps its own branch: its log, or the longest one that
-// continues it.
+// mergeLogs returns the log of the new leader n. It starts from n's own log, or the longest log
+// that extends it, and merges in the additional entries of the members.
 func (m *model) mergeLogs(s *state, n *node, winners set) log {
 	kept := n.log
 	for k := range m.Nodes {

@@ -13,7 +13,7 @@ func (s *search) checkProgress(t *state) {
 	repaired := *t
 	repaired.links = s.allLinks()
 	for i := range s.Nodes {
-		for repaired.nodes[i].status == down { // a restart gives the number to another node
+		for repaired.nodes[i].status == down { // a restart renumbers the nodes
 			s.restart(&repaired, i, i)
 		}
 	}
@@ -24,16 +24,16 @@ func (s *search) checkProgress(t *state) {
 	t.broken = s.settle(repaired)
 }
 
-// settle lets the nodes act until none has anything to do, and returns what is wrong
-// then. It ends early at a state from which they are known to settle.
+// settle lets the nodes act until none has anything to do, and returns the property that is
+// violated then. It ends early at a state from which the nodes are known to settle.
 func (s *search) settle(t state) Property {
-	var way []uint64
+	var path []uint64
 	for {
 		id := s.fingerprint(&t)
 		if _, known := s.settles[id]; known {
 			break
 		}
-		if way = append(way, id); len(way) > maxSettleSteps {
+		if path = append(path, id); len(path) > maxSettleSteps {
 			return Progress
 		}
 		if !s.act(&t) {
@@ -43,14 +43,14 @@ func (s *search) settle(t state) Property {
 			break
 		}
 	}
-	for _, id := range way {
+	for _, id := range path {
 		s.settles[id] = struct{}{}
 	}
 	return NoProperty
 }
 
-// act does the most urgent thing that a node can do by itself. Of the terms that it
-// can begin it takes the latest, so that none refuses it forever.
+// act performs the most urgent possible protocol step. A candidate chooses the latest possible
+// term, so that it is not refused forever.
 func (m *model) act(s *state) bool {
 	for k := range m.protocol {
 		a := &m.protocol[k]

@@ -4,7 +4,7 @@ package model
 // them.
 type Property uint8
 
-// The properties, and none.
+// The properties. NoProperty means that none is violated.
 const (
 	NoProperty Property = iota
 	Durable
@@ -53,16 +53,16 @@ func (m *model) checkLeaders(s *state) {
 	}
 }
 
-// checkKept: a member replaces its log by its leader's.
+// checkKept checks Durable when a member replaces its log with its leader's.
 func (m *model) checkKept(s *state, old, by *log) {
 	if old.writes()&^by.writes()&s.acked != 0 {
 		s.broken = Durable
 	}
 }
 
-// checkWinner: write w is acknowledged. Another one may have replaced the same
-// version only in another partition, where nobody that had the one was a member
-// of the term of the other.
+// checkWinner checks OneWinner when write w is acknowledged. Another acknowledged write may have
+// replaced the same version only on the other side of a partition: no node that had one of the
+// writes was a member of the other write's term.
 func (m *model) checkWinner(s *state, w int) {
 	for v := range m.Writes {
 		if v != w && s.acked.has(v) && s.replaced[v] == s.replaced[w] &&
@@ -72,18 +72,18 @@ func (m *model) checkWinner(s *state, w int) {
 	}
 }
 
-// checkTail: change lost counts as the unacknowledged tail of a term that won's
-// term took over. It must not be one that was acknowledged in a partition that
-// had none of the other's members.
+// checkTail checks PartitionsCompete when the change lost is treated as the unacknowledged tail of
+// a term that won's term took over. lost must not have been acknowledged on a side that shared no
+// member with won's term.
 func (m *model) checkTail(s *state, lost, won entry) {
 	if m.Writes > 1 && s.acked.has(lost.write()) && s.members[lost.write()]&s.members[won.write()] == 0 {
 		s.broken = PartitionsCompete
 	}
 }
 
-// checkUndone: the log that candidate n has merged must not end with an
-// unacknowledged write where one of its members had an acknowledged write of a later
-// term with a common member, made without knowing of the former.
+// checkUndone checks TailsLose for the log that candidate n has merged. The log must not end with
+// an unacknowledged write if a member had an acknowledged write that was made without knowledge of
+// it, in a later term with a common member.
 func (m *model) checkUndone(s *state, n *node, merged *log) {
 	last := merged.current()
 	w := last.write()
@@ -110,8 +110,8 @@ func (m *model) anyOrdered(s *state, a, b int) bool {
 	return false
 }
 
-// checkTogether: n opens a term. If links failed only where others led around
-// them, all nodes are its members.
+// checkTogether checks Together when n opens a term. If only redundant links have failed, all nodes
+// must be members.
 func (m *model) checkTogether(s *state, n *node) {
 	if m.Faults == RedundantCut && n.members != m.all() {
 		s.broken = Together

@@ -14,10 +14,9 @@ const (
 	// LoyalMembers: a member promises nothing while its leader is alive, unless
 	// that leader steps down.
 	LoyalMembers
-	// LongestLog: a new leader adopts what its members have beyond its own log.
+	// LongestLog: a new leader adopts the entries that its members have beyond its own log.
 	LongestLog
-	// RejectOldTerms: a member takes no records of a term earlier than the one it
-	// promised.
+	// RejectOldTerms: a member rejects records from a term earlier than the one it promised.
 	RejectOldTerms
 	// Lease: a leader answers only while it hears from every member of its term.
 	Lease

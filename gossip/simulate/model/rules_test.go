@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// smallest is the smallest check that shows what some rules prevent.
+// smallest is the smallest check that shows why some rules are needed.
 type smallest struct {
 	check   Config
 	without []removal

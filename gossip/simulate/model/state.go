@@ -28,25 +28,24 @@ type node struct {
 	role     uint8
 	dead     set // the nodes that it considers dead
 	members  set // of the term: a candidate's promises so far, a leader's members
-	// left are the members that follow another term while the leader's lease on
-	// them still runs. No member does that unless a rule is left out.
+	// left lists the members that follow another term while the leader's lease on them is still
+	// valid. That happens only if a rule is left out.
 	left set
 	// promises are a candidate's copies of its members' logs. It merges these, though
 	// a member may follow a later term by then.
 	promises [maxNodes]log
 }
 
-// state is the state of all nodes and links, and what the properties need of the
-// past. Nodes are numbered by age: 0 is the one that has been running longest.
-// Terms are numbered by their order. It has no padding, so that it is hashed in one
-// go.
+// state is the state of all nodes and links, plus the history that the properties need. Nodes are
+// numbered by age: 0 has been running longest. Terms are numbered in order. The struct has no
+// padding, so it can be hashed as one block.
 type state struct {
 	nodes    [maxNodes]node
 	takeover [maxTerms]termSet // the terms that each term took over when it began
 	leaders  [maxTerms]uint8   // of the promised terms
-	faults   uint16            // that may still happen
-	began    uint16            // terms, for their names
-	links    uint8             // that work
+	faults   uint16            // number of faults that may still happen
+	began    uint16            // number of terms begun, used for names
+	links    uint8             // one bit per working link
 	started  uint8             // writes that have been started
 	acked    set               // writes that have been acknowledged
 	broken   Property
@@ -72,13 +71,13 @@ func link(i, j int) uint8 {
 
 func (s *state) connected(i, j int) bool { return s.links&link(i, j) != 0 }
 
-// all are all nodes.
+// all returns the set of all nodes.
 func (m *model) all() set { return 1<<m.Nodes - 1 }
 
 func (m *model) allLinks() uint8 { return 1<<(m.Nodes*(m.Nodes-1)/2) - 1 }
 
-// reachable are the nodes that node i reaches, itself included, also through
-// others. A node that does not run reaches none.
+// reachable returns the nodes that i reaches directly or indirectly, including i. A node that is
+// not running reaches none.
 func (m *model) reachable(s *state, i int) set {
 	if s.nodes[i].status != running {
 		return 0
@@ -97,7 +96,7 @@ func (m *model) reachable(s *state, i int) set {
 	return reached
 }
 
-// neighbours are the nodes that running node i reaches without help.
+// neighbours returns the nodes that the running node i reaches directly.
 func (m *model) neighbours(s *state, i int) set {
 	near := set(0).with(i)
 	for j := range m.Nodes {
@@ -108,7 +107,7 @@ func (m *model) neighbours(s *state, i int) set {
 	return near
 }
 
-// detectable are the nodes that i has signs of life from.
+// detectable returns the nodes that i's failure detector can see.
 func (m *model) detectable(s *state, i int) set {
 	if m.Without == DetectPaths && s.nodes[i].status == running {
 		return m.neighbours(s, i)
@@ -116,5 +115,5 @@ func (m *model) detectable(s *state, i int) set {
 	return m.reachable(s, i)
 }
 
-// alive are the nodes that i considers alive.
+// alive returns the nodes that i considers alive.
 func (m *model) alive(s *state, i int) set { return m.all() &^ s.nodes[i].dead }

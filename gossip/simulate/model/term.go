@@ -1,24 +1,23 @@
 package model
 
-// decisions are what the rules say about terms, by what a node knows.
+// decisions are the election rules. Each uses only the knowledge of one node.
 type decisions interface {
-	// begins: running node i is to begin a term.
+	// begins reports whether the running node i should begin a term.
 	begins(s *state, i int) bool
-	// promises: member k may promise candidate c its term.
+	// promises reports whether member k may promise to follow candidate c.
 	promises(s *state, c, k int) bool
-	// opens: candidate c may open its term.
+	// opens reports whether candidate c may open its term.
 	opens(s *state, c int) bool
 }
 
-// ended reports whether the leader of a term no longer leads it, as it would
-// answer itself.
+// ended reports whether the leader of a term would say that it no longer leads it.
 func (s *state) ended(term uint8) bool {
 	l := &s.nodes[s.leaders[term]]
 	return l.promised != term || l.role == follower
 }
 
-// canBegin: i may begin a term that comes right after term last. It may know of none
-// later than the one that it has promised.
+// canBegin reports whether i may begin a term right after term last. It might not know of any term
+// after the one that it has promised.
 func (m *model) canBegin(s *state, i, last int) bool {
 	n := &s.nodes[i]
 	return n.status == running && last >= int(n.promised) && last <= int(s.newest()) && m.decide.begins(s, i)
@@ -33,8 +32,9 @@ func (s *state) newest() uint8 {
 	return newest
 }
 
-// begins: the nodes alive are others than the members of the term that i leads, or
-// somebody has promised a later term; or i has no leader and is the oldest node alive.
+// begins reports whether i should begin a term. A leader does if the live nodes differ from its
+// members. A leader or candidate does if someone has promised a later term. A follower does if it
+// has no leader and is the oldest live node.
 func (m *model) begins(s *state, i int) bool {
 	n := &s.nodes[i]
 	alive, reachable := m.alive(s, i), m.reachable(s, i)
@@ -73,14 +73,14 @@ func (m *model) begin(s *state, i, last int) {
 	s.names[n.promised] = uint8(s.began)
 }
 
-// canPromise: candidate c asks node k, which may promise. It gives the same answer
-// when it is asked again.
+// canPromise reports whether candidate c can ask node k and get its promise. A repeated request
+// gets the same answer.
 func (m *model) canPromise(s *state, c, k int) bool {
 	n := &s.nodes[c]
 	return n.role == candidate && !n.members.has(k) && !n.dead.has(k) && m.reachable(s, c).has(k) && m.decide.promises(s, c, k)
 }
 
-// promises: member k follows no later term, and its leader is gone.
+// promises reports whether member k follows no later term and its leader is gone.
 func (m *model) promises(s *state, c, k int) bool {
 	n := &s.nodes[k]
 	if n.promised > s.nodes[c].promised {
@@ -92,7 +92,7 @@ func (m *model) promises(s *state, c, k int) bool {
 	switch l := int(s.leaders[n.promised]); {
 	case l == c || n.dead.has(l):
 		return true
-	case l == k: // of two leaders the younger gives way
+	case l == k: // of two leaders, the younger yields
 		return n.role == follower || c < k
 	default:
 		return m.reachable(s, k).has(l) && s.ended(n.promised)
@@ -106,7 +106,7 @@ func (m *model) promise(s *state, c, k int) {
 	n.promises[k] = s.nodes[k].log
 }
 
-// promiseUnheard has k promise c its term. The answer is lost.
+// promiseUnheard makes k promise to follow c, without c receiving the answer.
 func (m *model) promiseUnheard(s *state, c, k int) {
 	n := &s.nodes[k]
 	if l := int(s.leaders[n.promised]); n.promised != 0 && l != c {
@@ -119,8 +119,8 @@ func (m *model) promiseUnheard(s *state, c, k int) {
 	n.dead = n.dead.without(c)
 }
 
-// canOpen: candidate c may open its term. Winners is the set of members whose changes
-// win where timestamps decide; only those with changes that c lacks matter.
+// canOpen reports whether candidate c may open its term. winners is the set of members whose
+// changes win where timestamps decide. Only members with changes that c lacks matter.
 func (m *model) canOpen(s *state, c, winners int) bool {
 	n := &s.nodes[c]
 	if n.status != running || n.role != candidate {
@@ -134,12 +134,12 @@ func (m *model) canOpen(s *state, c, winners int) bool {
 	return m.decide.opens(s, c)
 }
 
-// opens: all nodes that candidate c considers alive have promised.
+// opens reports whether all nodes that candidate c considers alive have promised.
 func (m *model) opens(s *state, c int) bool {
 	return m.Without == Promises || s.nodes[c].members == m.alive(s, c)
 }
 
-// open makes one log of those of the members, and opens the term with it.
+// open merges the members' logs and opens the term with the result.
 func (m *model) open(s *state, c, winners int) {
 	n := &s.nodes[c]
 	if m.Without == Promises {

@@ -6,16 +6,16 @@ import (
 	"strings"
 )
 
-// trace describes the shortest way to a violation, a line for each step.
+// trace describes the shortest path to a violation, one line per step.
 func (s *search) trace(bad *violation) []string {
-	var way []uint64
+	var path []uint64
 	for id := s.fingerprint(bad.from); id != 0; id = s.before[id] {
-		way = append(way, id)
+		path = append(path, id)
 	}
-	slices.Reverse(way)
+	slices.Reverse(path)
 	at := s.start()
 	lines := []string{fmt.Sprintf("%-32s %s", "start", s.describe(&at))}
-	for _, id := range way[1:] {
+	for _, id := range path[1:] {
 		from, found := at, false
 		s.next(&from, func(t *state, by step) {
 			if !found && s.fingerprint(t) == id {
@@ -39,8 +39,8 @@ func (b step) String() string {
 	return text
 }
 
-// describe shows a state in one line: of each node its role, term, members, the
-// nodes that it considers dead, and its log.
+// describe formats a state as one line. For each node it shows the role, term, members, the nodes
+// that it considers dead, and the log.
 func (m *model) describe(s *state) string {
 	var b strings.Builder
 	for i := range m.Nodes {

@@ -6,9 +6,9 @@ func (m *model) mayAnswer(s *state, l int) bool {
 	return n.status == running && n.role == leader && m.holdsLease(s, l)
 }
 
-// holdsLease reports whether leader l has heard from every member of its term
-// within the failure-detection time. A member that follows another term has
-// waited for as long. So the lease is over as soon as one does.
+// holdsLease reports whether leader l has heard from every member of its term within the
+// failure-detection time. A member waits that long before it follows another term, so the lease has
+// expired as soon as one does.
 func (m *model) holdsLease(s *state, l int) bool {
 	if m.Without == Lease {
 		return true
@@ -34,7 +34,7 @@ func (m *model) leaveEarly(s *state, k, l int) {
 	}
 }
 
-// canReplicate: leader l may send its log to member k, or k fetch it from others.
+// canReplicate reports whether leader l's log can reach member k, directly or through others.
 func (m *model) canReplicate(s *state, l, k int) bool {
 	from, to := &s.nodes[l], &s.nodes[k]
 	if k == l || from.role != leader || !from.members.has(k) || from.log == to.log || !m.reachable(s, l).has(k) {
@@ -63,7 +63,7 @@ func (m *model) replicate(s *state, l, k int) {
 	}
 }
 
-// canWrite: leader l may execute the next write.
+// canWrite reports whether leader l may execute the next write.
 func (m *model) canWrite(s *state, l, w int) bool {
 	n := &s.nodes[l]
 	return w == int(s.started) && n.status == running && n.role == leader &&
@@ -80,8 +80,9 @@ func (m *model) write(s *state, l, w int) {
 	s.started++
 }
 
-// canAcknowledge: leader l has executed write w in its term, another member has
-// confirmed it, and l still holds its lease; or all members have confirmed it.
+// canAcknowledge reports whether leader l may acknowledge write w, which it executed in its term.
+// Another member must have confirmed it while l holds its lease. With ConfirmAll, all members must
+// have confirmed it instead.
 func (m *model) canAcknowledge(s *state, l, w int) bool {
 	n := &s.nodes[l]
 	if n.status != running || n.role != leader || s.acked.has(w) || !n.log.has(newEntry(n.promised, w, 0)) {
@@ -97,7 +98,7 @@ func (m *model) canAcknowledge(s *state, l, w int) bool {
 	return n.members == alone || m.holders(s, w)&n.members != alone
 }
 
-// holders are the nodes that have write w on disk.
+// holders returns the nodes that have write w on disk.
 func (m *model) holders(s *state, w int) set {
 	var have set
 	for k := range m.Nodes {

@@ -13,7 +13,7 @@ type Result struct {
 	Trace    []string // the steps to the violation
 }
 
-// visit is a state and the ways to it.
+// visit is a state and its predecessors.
 type visit struct {
 	state   state
 	parent  int32   // -1 for an initial state
@@ -79,7 +79,7 @@ func (m *model) successors(s *state, found func(name string, nodes set, next *st
 	m.faults(s, step)
 }
 
-// forget drops what can have no effect any more, so that equivalent states are equal.
+// forget clears fields that can no longer have an effect, so that equivalent states are equal.
 func (s *state) forget() {
 	for i := range s.nodes {
 		n := &s.nodes[i]

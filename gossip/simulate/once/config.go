@@ -12,7 +12,7 @@ type Config struct {
 	Detail     Detail
 }
 
-// Detail is how much of the protocol a check explores. Less of it allows more nodes and faults.
+// Detail is how much of the protocol a check explores. Less detail allows more nodes and faults.
 type Detail string
 
 // The levels of detail.
@@ -30,7 +30,7 @@ const (
 	Partition      Fault = 1 << iota
 	Reboot               // the machine is off for any time
 	Kill                 // of the daemon
-	Pause                // the clock goes on
+	Pause                // the clock keeps running
 	Freeze               // a pause with a stopped clock
 	PlannedStop          // of the daemon
 	Removal              // the machine is turned off and removed; it may join again

@@ -2,7 +2,7 @@ package once
 
 import "github.com/mootkube/moot/gossip/primary"
 
-// faults emits what can go wrong next.
+// faults emits the faults that can happen next.
 func (m *model) faults(s *state, step emit) {
 	if s.faults == m.MaxFaults {
 		return
@@ -16,7 +16,7 @@ func (m *model) faults(s *state, step emit) {
 		}
 	}
 	for side := only(1); side < only(m.Nodes); side += 2 {
-		fault(Partition, side != s.cutOff, "cut off", side, func(s *state) { s.cutOff = side })
+		fault(Partition, side != s.partitioned, "partition off", side, func(s *state) { s.partitioned = side })
 	}
 	for i := range s.registered().all() {
 		n, self := &s.nodes[i], only(i)
@@ -51,10 +51,10 @@ func (m *model) eraseWitness(s *state) {
 	}
 }
 
-// repairs emits the ends of faults.
+// repairs emits the steps that end a fault.
 func (m *model) repairs(s *state, step emit) {
-	if s.cutOff != 0 {
-		step("heal", s.cutOff, func(s *state) { s.cutOff = 0 })
+	if s.partitioned != 0 {
+		step("heal", s.partitioned, func(s *state) { s.partitioned = 0 })
 	}
 	if s.witnessDown {
 		step("start the witness", 0, func(s *state) { s.witnessDown = false })

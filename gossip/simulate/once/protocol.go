@@ -1,9 +1,9 @@
 package once
 
-// emit reports a possible step: its name, the nodes that it concerns, and what it changes.
+// emit reports a possible step: its name, the nodes involved and its effect on the state.
 type emit func(name string, nodes set, change func(*state))
 
-// protocol emits what daemons, fences and time can do next.
+// protocol emits the possible next steps of daemons, fences and timeouts.
 func (m *model) protocol(s *state, step emit) {
 	for i := range s.registered().all() {
 		n := &s.nodes[i]
@@ -55,7 +55,8 @@ func (s *state) expired(present set) set {
 	return s.where(func(n *node) bool { return n.status == removed || present&^n.expiredFor == 0 })
 }
 
-// holdVote returns the newest record that some members can find, and what it allows them.
+// holdVote returns the newest record that the present members can find, and the result of their
+// vote.
 func (m *model) holdVote(s *state, present set) (base record, v verdict) {
 	for i := range present.all() {
 		base = newest(base, s.nodes[i].record)
@@ -125,7 +126,7 @@ func (m *model) startRound(s *state, leader int, step emit) {
 	a := answers{present: n.stream.members, holding: n.lead.holders}
 	a.leaving = s.connected(leader) & s.where(func(n *node) bool { return n.stream.leaving })
 	for i := range a.present.all() {
-		if a.wanting = only(i); m.grants(claim{a, n.record.content, s.disks}) {
+		if a.wanting = only(i); m.grants(grantRequest{a, n.record.content, s.disks}) {
 			step("send renewals with a grant for", only(i), func(s *state) { m.send(s, leader, renewing, only(i)) })
 		}
 	}

@@ -17,7 +17,7 @@ type model struct {
 	vote    func(ballot) verdict
 	attempt func(proposal) uint16
 	form    func(uint16) uint16
-	grants  func(claim) bool
+	grants  func(grantRequest) bool
 }
 
 func newModel(cfg Config) *model {
@@ -177,14 +177,14 @@ func (m *model) decideAttempt(p proposal) uint16 {
 	return m.index(next)
 }
 
-// claim is the wish of one member to start the identity.
-type claim struct {
+// grantRequest is one member's request to start the identity.
+type grantRequest struct {
 	answers
 	content uint16
 	disks   disks
 }
 
-func (m *model) decideGrant(c claim) bool {
+func (m *model) decideGrant(c grantRequest) bool {
 	if !m.follows(ReportHeld) {
 		c.holding = 0
 	}

@@ -26,7 +26,8 @@ func (s set) all() iter.Seq[int] {
 	}
 }
 
-// term is even between steps, which leaves room for a new one anywhere. Zero is none.
+// term is an even number between steps, which leaves room to insert a new term anywhere. Zero means
+// no term.
 type term uint8
 
 // record stands for a primary.Record.
@@ -47,7 +48,7 @@ const (
 	removed
 )
 
-// phase is how far a term is, and the kind of its requests.
+// phase is the stage of a term. It also gives the kind of the requests in that stage.
 type phase uint8
 
 const (
@@ -61,19 +62,19 @@ const (
 type stream struct {
 	attempt record
 	members set
-	request phase // on its way
+	request phase // the request in flight
 	granted bool  // by that request
-	leaving bool  // as promised
-	stale   uint8 // so many of the next requests carry no lease that is still valid
+	leaving bool  // the value reported with the promise
+	stale   uint8 // number of upcoming requests whose lease has already expired
 }
 
-// leadership is what a leader has in memory, beside its own stream.
+// leadership is a leader's in-memory state, apart from its own stream.
 type leadership struct {
 	phase   phase
-	seen    term // at the witness
-	waiting set  // for their answers
-	holders set  // by the last answers
-	parked  set  // by the promises
+	seen    term // the term read from the witness
+	waiting set  // members that have not answered yet
+	holders set  // members that run the identity, according to their last answers
+	parked  set  // parked members, according to their promises
 }
 
 type node struct {
@@ -112,7 +113,7 @@ type state struct {
 	witness     record
 	disks       disks
 	witnessDown bool
-	cutOff      set // from node 0
+	partitioned set // the nodes that are partitioned from node 0
 	faults      uint8
 	disturbed   bool // a fence has killed a pod, although all stops were planned
 }
@@ -134,7 +135,7 @@ func (s *state) leaders() set { return s.where(func(n *node) bool { return n.lea
 
 // reachable returns the daemons that answer on a node's side.
 func (s *state) reachable(i int) set {
-	side := s.cutOff
+	side := s.partitioned
 	if !side.has(i) {
 		side = ^side
 	}
@@ -146,7 +147,7 @@ func (s *state) connected(i int) set {
 	return s.where(func(n *node) bool { return n.stream.members != 0 && n.promised == s.nodes[i].promised })
 }
 
-// served reports whether a node is in a term that can go on.
+// served reports whether a node's term has a leader and all members are connected.
 func (s *state) served(i int) bool {
 	members := s.nodes[i].stream.members
 	return members&s.leaders() != 0 && s.connected(i)&s.reachable(i) == members
