@@ -16,7 +16,7 @@ import (
 	"github.com/mootkube/moot/node/atomicfile"
 )
 
-// savedNodeIPs are the addresses of the last start, none when there was none.
+// savedNodeIPs returns the addresses of the last start, or nil before the first.
 func (c *Config) savedNodeIPs() []netip.Addr {
 	data, err := os.ReadFile(c.nodeIPFile())
 	if err != nil {
@@ -31,20 +31,20 @@ func (c *Config) savedNodeIPs() []netip.Addr {
 	return saved
 }
 
-// saveNodeIPs keeps the addresses for the next start, which may have no network, as
-// after a power cut.
+// saveNodeIPs saves the addresses for the next start, when the network may still be down, for
+// example after a power failure.
 func (c *Config) saveNodeIPs(ips []netip.Addr) error {
 	text := savedText(ips)
 	if have, err := os.ReadFile(c.nodeIPFile()); err == nil && string(have) == text {
 		return nil
 	}
 	if err := atomicfile.Write(c.nodeIPFile(), []byte(text), 0o600); err != nil {
-		return fmt.Errorf("keep node addresses: %w", err)
+		return fmt.Errorf("save node addresses: %w", err)
 	}
 	return nil
 }
 
-// savedText is what savedNodeIPs reads.
+// savedText formats addresses for the file that savedNodeIPs reads.
 func savedText(ips []netip.Addr) string {
 	parts := make([]string, 0, len(ips))
 	for _, ip := range ips {
@@ -53,7 +53,7 @@ func savedText(ips []netip.Addr) string {
 	return strings.Join(parts, ",") + "\n"
 }
 
-// hasAddress reports whether an interface has an address.
+// hasAddress reports whether an interface of this machine has the address.
 func hasAddress(ip netip.Addr) bool {
 	host, err := address.Look()
 	return err == nil && host.Has(ip)
@@ -63,7 +63,7 @@ func hasAddress(ip netip.Addr) bool {
 func (c *Config) findNodeIP(v6 bool) (netip.Addr, error) {
 	host, err := address.Look()
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("%w; give --node-ip", err)
+		return netip.Addr{}, fmt.Errorf("%w; set --node-ip", err)
 	}
 	ip, err := host.Choose(v6, c.savedNodeIPs(), c.mayBeNodeIP)
 	if err != nil {
@@ -75,15 +75,15 @@ func (c *Config) findNodeIP(v6 bool) (netip.Addr, error) {
 
 func (c *Config) mayBeNodeIP(ip netip.Addr) bool { return ip.IsGlobalUnicast() && !c.ownsAddress(ip) }
 
-// ownsAddress reports whether an address is one of pods or Services.
+// ownsAddress reports whether ip is in the pod or Service network.
 func (c *Config) ownsAddress(ip netip.Addr) bool {
 	return c.ClusterCIDR.Contains(ip) || c.ServiceCIDR.Contains(ip)
 }
 
-// addressPart looks after the node's addresses. It ends the daemon when the machine
-// is reached at another one, which the next start takes.
-func (n *Node) addressPart() part {
-	return part{name: "address", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+// addressComponent watches the node's addresses. If one changes, it saves the new address and
+// restarts the daemon.
+func (n *Node) addressComponent() component {
+	return component{name: "address", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		group, watching := errgroup.WithContext(ctx)
 		ips := n.cfg.nodeIPs()
 		var missing atomic.Int32

@@ -17,17 +17,17 @@ import (
 const (
 	backupPage    = 256 // keys read at once
 	progressEvery = 2 * time.Second
-	backupTrailer = "Moot-Error" // HTTP trailer: why a backup was cut short
-	memberPrefix  = "/moot/"     // keys of Moot's own: members, tokens, conflicts
+	backupTrailer = "Moot-Error" // HTTP trailer: the error that ended a backup early
+	memberPrefix  = "/moot/"     // Moot's own keys: members, tokens, conflicts
 )
 
-// backupStore is the replica, as far as a backup needs it.
+// backupStore is the subset of the store that a backup needs.
 type backupStore interface {
 	Range(ctx context.Context, req store.RangeRequest) (store.RangeResult, error)
 	Revision() int64
 }
 
-// writeBackup writes all replicated durable keys as they are at one revision.
+// writeBackup writes a snapshot of all replicated, durable keys at one revision.
 func writeBackup(ctx context.Context, w io.Writer, s backupStore, h backup.Header, m pki.Material) error {
 	h.Revision = s.Revision()
 	out, err := backup.NewWriter(w, h, m)
@@ -37,7 +37,7 @@ func writeBackup(ctx context.Context, w io.Writer, s backupStore, h backup.Heade
 	for next := []byte{0}; ; {
 		page, err := s.Range(ctx, store.RangeRequest{Key: next, End: []byte{0}, Revision: h.Revision, Limit: backupPage})
 		if errors.Is(err, store.ErrCompacted) {
-			return fmt.Errorf("read the store: %w: writing took longer than history is kept; write to a faster disk", err)
+			return fmt.Errorf("read the store: %w: the backup took longer than history is retained; write to a faster disk", err)
 		}
 		if err != nil {
 			return fmt.Errorf("read the store: %w", err)
@@ -57,7 +57,7 @@ func writeBackup(ctx context.Context, w io.Writer, s backupStore, h backup.Heade
 	}
 }
 
-// sendBackup streams a backup; what goes wrong on the way is told in a trailer.
+// sendBackup streams a backup. It reports errors during the stream in an HTTP trailer.
 func (c *control) sendBackup(w http.ResponseWriter, r *http.Request) {
 	on, err := c.controls()
 	var material pki.Material

@@ -11,28 +11,28 @@ import (
 )
 
 const (
-	certificateLook  = 24 * time.Hour
-	certificateRetry = time.Hour
-	// certificateWarn is how long before its end the user is told of a certificate
-	// that is not renewed by itself.
+	certificateInterval = 24 * time.Hour
+	certificateRetry    = time.Hour
+	// certificateWarn is how long before its expiry the user is warned about a certificate that is
+	// not renewed automatically.
 	certificateWarn = 30 * 24 * time.Hour
 )
 
-// certificatePart renews this node's certificates while the daemon runs. Who uses
-// them reads them again. Until one is due it leaves all files alone: users may have
-// changed the administrator's kubeconfig, or who can read it.
-func (n *Node) certificatePart(m *membership) part {
-	return part{name: "certificates", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
-		ready() // they were good when the daemon started
+// certificateComponent renews this node's certificates while the daemon runs; their users reload
+// them. It touches no file until a renewal is due, because users may have changed the admin
+// kubeconfig or its permissions.
+func (n *Node) certificateComponent(m *membership) component {
+	return component{name: "certificates", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+		ready() // they were valid at startup
 		failed := false
-		for next := certificateLook; pause(ctx, next); {
-			next = certificateLook
+		for next := certificateInterval; sleep(ctx, next); {
+			next = certificateInterval
 			if !failed && !pki.RenewalDue(n.cfg.pkiDir(), time.Now()) {
 				continue
 			}
 			keys, err := n.issueKeys(m)
 			if failed = err != nil; failed {
-				n.log.Warn("certificates could not be renewed, trying again", "err", err)
+				n.log.Warn("could not renew certificates; retrying", "err", err)
 				next = certificateRetry
 				continue
 			}
@@ -44,8 +44,8 @@ func (n *Node) certificatePart(m *membership) part {
 	}}
 }
 
-// warnExpiring names the certificates that expire soon and what to do, for a daemon
-// that started at a time.
+// warnExpiring returns a warning with advice for each certificate that expires soon. started is the
+// daemon's start time.
 func warnExpiring(dir string, started, now time.Time) []string {
 	soon := now.Add(certificateWarn)
 	var lines []string
@@ -54,10 +54,10 @@ func warnExpiring(dir string, started, now time.Time) []string {
 	}
 	expiring, err := pki.Expiring(dir, soon)
 	if err != nil {
-		lines = append(lines, fmt.Sprintf("it is not known when certificates expire: %v", err))
+		lines = append(lines, fmt.Sprintf("cannot check when certificates expire: %v", err))
 	}
 	for _, e := range expiring {
-		path, advice := filepath.Join(dir, e.File), "it could not be renewed; the daemon's log says why"
+		path, advice := filepath.Join(dir, e.File), "it could not be renewed; see the daemon's log"
 		switch {
 		case e.File == pki.PeersFile:
 			advice = "run moot keys rotate on one node"
@@ -66,7 +66,7 @@ func warnExpiring(dir string, started, now time.Time) []string {
 		}
 		warn(path, e.At, advice)
 	}
-	// Wall clocks, as certificates have them.
+	// Certificates use wall-clock time, so strip the monotonic reading.
 	if at := started.Round(0).Add(api.RunsFor); at.Before(soon) {
 		warn("a certificate inside the API server", at, "restart this node's daemon")
 	}

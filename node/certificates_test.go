@@ -22,7 +22,7 @@ const day = 24 * time.Hour
 // certified is a node with its first certificates, in the year 2026 of a bubble.
 func certified(t *testing.T) (*Node, string) {
 	t.Helper()
-	pause(t.Context(), time.Until(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)))
+	sleep(t.Context(), time.Until(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)))
 	cfg := DefaultConfig()
 	cfg.DataDir, cfg.NodeName, cfg.NodeIP = t.TempDir(), "n1", netip.MustParseAddr("192.0.2.1")
 	n := &Node{cfg: cfg, log: slog.New(slog.DiscardHandler)}
@@ -37,7 +37,7 @@ func (n *Node) keepCertificates(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- n.certificatePart(&membership{}).run(ctx, func() {}) }()
+	go func() { ended <- n.certificateComponent(&membership{}).run(ctx, func() {}) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-ended; err != nil {
@@ -49,9 +49,9 @@ func (n *Node) keepCertificates(t *testing.T) {
 func TestCertificatesAreRenewedWhileTheDaemonRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, dir := certified(t)
-		pause(t.Context(), 500*day)
+		sleep(t.Context(), 500*day)
 		n.keepCertificates(t)
-		pause(t.Context(), 100*day) // the first ones are past the middle of their life
+		sleep(t.Context(), 100*day) // the first ones are past the middle of their life
 		if got, err := pki.Expiring(dir, time.Now().Add(2*365*day)); err != nil || len(got) > 0 {
 			t.Errorf("these have less than two years: %v, %v", got, err)
 		}
@@ -72,7 +72,7 @@ func TestLookingForCertificatesLeavesFilesAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		n.keepCertificates(t)
-		pause(t.Context(), 3*day)
+		sleep(t.Context(), 3*day)
 		info, err := os.Stat(path)
 		if err != nil {
 			t.Fatal(err)
@@ -91,13 +91,13 @@ func TestRenewalIsTriedAgain(t *testing.T) {
 		if err := os.MkdirAll(filepath.Join(obstacle, "full"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		pause(t.Context(), 3*365*day-32*day)
+		sleep(t.Context(), 3*365*day-32*day)
 		n.keepCertificates(t)
-		pause(t.Context(), day+time.Minute)
+		sleep(t.Context(), day+time.Minute)
 		if got := warnExpiring(dir, time.Now(), time.Now()); len(got) > 0 {
 			t.Errorf("31 days before the end: %q", got)
 		}
-		pause(t.Context(), 2*day)
+		sleep(t.Context(), 2*day)
 		got := warnExpiring(dir, time.Now(), time.Now())
 		if all := strings.Join(got, "\n"); !strings.Contains(all, "apiserver.crt expires on 2029-11-30: it could not be renewed") {
 			t.Errorf("29 days before the end: %q", got)
@@ -105,7 +105,7 @@ func TestRenewalIsTriedAgain(t *testing.T) {
 		if err := os.RemoveAll(obstacle); err != nil {
 			t.Fatal(err)
 		}
-		pause(t.Context(), certificateRetry)
+		sleep(t.Context(), certificateRetry)
 		synctest.Wait()
 		if got := warnExpiring(dir, time.Now(), time.Now()); len(got) > 0 {
 			t.Errorf("an hour after there was room: %q", got)
@@ -117,7 +117,7 @@ func TestWarningsOfWhatIsNotRenewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, dir := certified(t)
 		started := time.Now()
-		pause(t.Context(), 10*365*day-29*day)
+		sleep(t.Context(), 10*365*day-29*day)
 		if _, err := n.issueKeys(&membership{}); err != nil {
 			t.Fatal(err)
 		}

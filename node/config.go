@@ -24,15 +24,14 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// Config is everything a node is told. The zero value is not usable; start
-// from [DefaultConfig].
+// Config holds all settings of a node. The zero value is not usable; start from [DefaultConfig].
 type Config struct {
-	DataDir  string // what must survive a reboot: store, keys, images, volumes
-	StateDir string // what must not: sockets, containerd's run state
+	DataDir  string // survives a reboot: store, keys, images, volumes
+	StateDir string // cleared by a reboot: sockets, containerd's runtime state
 
-	NodeName      string        // Kubernetes node name; default the host's name
-	NodeIP        netip.Addr    // address the node is reached at; see address.Host.Choose for the default
-	NodeIP2       netip.Addr    // that of the other family, where pods have both
+	NodeName      string        // Kubernetes node name; defaults to the host name
+	NodeIP        netip.Addr    // address that others reach the node at; see address.Host.Choose for the default
+	NodeIP2       netip.Addr    // address of the other IP family in a dual-stack cluster
 	ClusterCIDR   join.Networks // pod addresses of the whole cluster
 	ServiceCIDR   join.Networks // Service addresses
 	ClusterDomain string        // DNS domain of the cluster
@@ -40,59 +39,59 @@ type Config struct {
 	Network     mootnet.Mode // how pods of different nodes reach each other
 	OverlayPort int          // UDP port of the overlay
 
-	Encryption     mootnet.Encryption // of packets between pods of different nodes
-	EncryptionPort int                // UDP port of this node for them
+	Encryption     mootnet.Encryption // of pod traffic between nodes
+	EncryptionPort int                // this node's UDP port for encrypted traffic
 
-	PodSecurity PodSecurity // of new namespaces in the cluster
+	PodSecurity PodSecurity // default level for new namespaces
 
-	ServiceProxy  proxy.Mode // what serves Services on this node
-	ServiceXDP    bool       // eBPF: also in network drivers
-	NetworkPolicy bool       // have NetworkPolicies hold for this node's pods; see holdsPolicies
-	LoadBalancer  ports.Mode // whose addresses LoadBalancer Services get; see loadBalancer
-	// LoadBalancerPool has addresses that this node announces for such Services.
+	ServiceProxy  proxy.Mode // implementation of Services on this node
+	ServiceXDP    bool       // with eBPF, also forward in the network driver
+	NetworkPolicy bool       // enforce NetworkPolicies for this node's pods; see enforcesPolicies
+	LoadBalancer  ports.Mode // which addresses LoadBalancer Services get; see loadBalancer
+	// LoadBalancerPool holds the addresses that this node announces for LoadBalancer Services.
 	LoadBalancerPool loadbalancer.Pool
-	// CloudProvider says who completes the Node: its provider ID, zone and addresses.
+	// CloudProvider selects who sets the Node's provider ID, zone and addresses.
 	CloudProvider kubelet.CloudProvider
 
 	RunOnce RunOnceConfig
 
 	Port int // TCP and UDP port of all traffic between members
 
-	// Join is where a member of the cluster to become part of listens,
-	// host:port; empty for the first node. A node that is a member already looks
-	// for the others there, too. Token is what proves the one to the other.
+	// Join is the host:port of a member of the cluster to join, and empty on the first node. A node
+	// that is already a member also looks for the others there. Token authenticates the node and
+	// the cluster to each other.
 	Join  string
 	Token string
-	// ShowToken has the first node of a cluster print a token to join with, which
-	// is not for a log that others may read.
+	// ShowToken makes the first node print a join token. Leave it off if others can read the
+	// output.
 	ShowToken bool
 
 	APIPort int      // TCP port of the Kubernetes API
-	TLSSANs []string // further names and addresses in the API's certificate; DNS names are shared with all members
+	TLSSANs []string // extra names and addresses for the API certificate; DNS names are shared with all members
 
-	CgroupRoot   string // cgroup that pods' cgroups are made under; default the root
+	CgroupRoot   string // parent of the pods' cgroups; defaults to the root
 	CgroupDriver string // "cgroupfs", "systemd" or "auto"
 
-	// RuntimeEndpoint is the socket of a container runtime to use in place of the
-	// daemon's own, as unix:///PATH or a path.
+	// RuntimeEndpoint is the socket of an external container runtime, as unix:///PATH or a path. If
+	// it is empty, the daemon uses its embedded containerd.
 	RuntimeEndpoint string
 
-	RegistryDir string // hosts.toml tree of mirrors and certificate authorities, as containerd reads it
+	RegistryDir string // containerd hosts.toml tree with mirrors and CAs
 
-	// Extra arguments "key=value" for the upstream components' own flags.
+	// Extra "key=value" flags for the upstream components.
 	APIServerArgs  []string
 	ControllerArgs []string
 	SchedulerArgs  []string
 	KubeletArgs    []string
 
-	// Program is what runs the node, if it can also be run as containerd's shim
-	// and as the network plugin.
+	// Program is the path of the running binary, if it can also act as containerd shim and CNI
+	// plugin.
 	Program string
 
-	foundIPs []netip.Addr // addresses of the node that the user did not give
+	foundIPs []netip.Addr // node addresses that were detected, not configured
 }
 
-// DefaultConfig returns the settings of a node that was told nothing.
+// DefaultConfig returns the default settings.
 func DefaultConfig() Config {
 	return Config{
 		DataDir:        "/var/lib/moot",
@@ -116,27 +115,27 @@ func DefaultConfig() Config {
 	}
 }
 
-// Complete fills what can be learned from the host: name and address. A member
-// keeps the name it joined by, whatever the host is called now.
+// Complete fills in the node name and address from the host if they are unset. A member keeps the
+// name it joined with, even if the host name has changed.
 func (c *Config) Complete() error {
 	c.moveEncryptionPort()
 	m, err := c.loadMembership()
 	if err != nil || m == nil {
 		m = &membership{ClusterCIDR: c.ClusterCIDR, ServiceCIDR: c.ServiceCIDR}
 	}
-	c.readAsJoined(m)
+	c.keepLegacyValues(m)
 	if c.NodeName == "" {
 		c.NodeName = m.Name
 	}
 	if c.NodeName == "" {
 		host, err := os.Hostname()
 		if err != nil {
-			return fmt.Errorf("read host name: %w; give --node-name", err)
+			return fmt.Errorf("read host name: %w; set --node-name", err)
 		}
 		c.NodeName = strings.ToLower(host)
 	}
 	if !c.NodeIP.IsValid() {
-		// A member knows the cluster's networks, where its own address is not.
+		// Use the cluster's networks, so that no pod or Service address is chosen.
 		in := Config{DataDir: c.DataDir, ClusterCIDR: m.ClusterCIDR, ServiceCIDR: m.ServiceCIDR}
 		ip, err := in.findNodeIP(c.ClusterCIDR.First.Addr().Is6())
 		if err != nil {
@@ -147,8 +146,8 @@ func (c *Config) Complete() error {
 	return nil
 }
 
-// moveEncryptionPort takes the next free port where the default is the members' or the overlay's,
-// as it may be in settings older than encryption.
+// moveEncryptionPort picks the next free port if the default encryption port collides with the
+// member or overlay port. Configurations written for versions without encryption may use it.
 func (c *Config) moveEncryptionPort() {
 	if c.EncryptionPort != mootnet.DefaultEncryptionPort {
 		return
@@ -158,7 +157,7 @@ func (c *Config) moveEncryptionPort() {
 	}
 }
 
-// Validate says what is wrong with the settings, all of it at once.
+// Validate checks the settings and returns all errors together.
 func (c *Config) Validate() error {
 	var errs []error
 	add := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -175,15 +174,15 @@ func (c *Config) Validate() error {
 	}
 	for _, ip := range []netip.Addr{c.NodeIP, c.NodeIP2} {
 		switch {
-		case !ip.IsValid(): // of the first, Complete says why it is missing
+		case !ip.IsValid(): // Complete reports why NodeIP is missing
 		case ip.IsLoopback() || ip.IsUnspecified() || ip.IsMulticast() || ip.IsLinkLocalUnicast():
-			add("--node-ip %s: must be an address other machines reach this one at", ip)
+			add("--node-ip %s: must be an address that other machines can reach", ip)
 		case !hasAddress(ip) && !slices.Contains(c.savedNodeIPs(), ip):
-			add("--node-ip %s: no interface of this machine has it", ip)
+			add("--node-ip %s: no interface of this machine has this address", ip)
 		}
 	}
 	if c.NodeIP2.IsValid() && c.NodeIP.Is4() == c.NodeIP2.Is4() {
-		add("--node-ip %s,%s: two addresses must be one of IPv4 and one of IPv6", c.NodeIP, c.NodeIP2)
+		add("--node-ip %s,%s: one address must be IPv4 and the other IPv6", c.NodeIP, c.NodeIP2)
 	}
 	errs = append(errs, c.validateCIDRs()...)
 	errs = append(errs, c.validatePool()...)
@@ -205,7 +204,7 @@ func (c *Config) Validate() error {
 	}
 	if c.Join != "" {
 		_, port, err := net.SplitHostPort(c.Join)
-		if !c.IsMember() && err == nil { // a member starts with what it was once given
+		if !c.IsMember() && err == nil { // a member must still start with the value it joined with
 			_, err = net.DefaultResolver.LookupPort(context.Background(), "tcp", port)
 		}
 		if err != nil || port == "" {
@@ -214,7 +213,7 @@ func (c *Config) Validate() error {
 	}
 	for _, san := range c.TLSSANs {
 		if strings.ContainsFunc(san, func(r rune) bool { return r > unicode.MaxASCII }) {
-			add("--tls-san %q: a certificate has ASCII names only; write it as xn--…", san)
+			add("--tls-san %q: certificates allow only ASCII names; write it as xn--…", san)
 		}
 	}
 	switch c.CgroupDriver {
@@ -252,7 +251,7 @@ func (c *Config) validateCIDRs() []error {
 			}
 		}
 		if networks.Second.IsValid() && networks.First.Addr().Is4() == networks.Second.Addr().Is4() {
-			add("%s %s: two networks must be one of IPv4 and one of IPv6", flag, networks)
+			add("%s %s: one network must be IPv4 and the other IPv6", flag, networks)
 		}
 	}
 	check("--cluster-cidr", c.ClusterCIDR, 22, 62, 8)
@@ -279,20 +278,20 @@ func (c *Config) validatePool() []error {
 	}
 	var errs []error
 	if c.LoadBalancer == ports.None {
-		errs = append(errs, fmt.Errorf("--load-balancer-pool %s: --load-balancer none leaves Services to another controller; give one of the two", pool))
+		errs = append(errs, fmt.Errorf("--load-balancer-pool %s: conflicts with --load-balancer none, which leaves Services to another controller; set only one", pool))
 	}
 	for flag, networks := range map[string]join.Networks{"--cluster-cidr": c.ClusterCIDR, "--service-cidr": c.ServiceCIDR} {
 		for _, network := range networks.All() {
 			if pool.Overlaps(network) {
-				errs = append(errs, fmt.Errorf("--load-balancer-pool %s and %s %s overlap; give addresses of the network that clients are on", pool, flag, network))
+				errs = append(errs, fmt.Errorf("--load-balancer-pool %s and %s %s overlap; use addresses from the clients' network", pool, flag, network))
 			}
 		}
 	}
 	return errs
 }
 
-// loadBalancer settles [ports.Auto]: a cloud has load balancers of its own, but a pool of
-// addresses is there to be given.
+// loadBalancer resolves [ports.Auto]. With a cloud provider Moot leaves LoadBalancer Services to
+// the cloud, unless an address pool is configured.
 func (c *Config) loadBalancer() ports.Mode {
 	switch {
 	case c.LoadBalancer != ports.Auto:
@@ -310,7 +309,7 @@ func (c *Config) KubeconfigPath() string { return filepath.Join(c.DataDir, "kube
 // StatusSocket is where a running node answers `moot status`.
 func (c *Config) StatusSocket() string { return filepath.Join(c.StateDir, "moot.sock") }
 
-// RuntimeSocket leads to the container runtime, whichever it is.
+// RuntimeSocket is the container runtime's socket, or a link to it if the runtime is external.
 func (c *Config) RuntimeSocket() string { return filepath.Join(c.StateDir, "containerd.sock") }
 
 // cniConfDir is where the container runtime finds the pod network's configuration.
@@ -319,8 +318,7 @@ func (c *Config) cniConfDir() string { return filepath.Join(c.DataDir, "cni") }
 // EtcdSocket is where the store serves the etcd API.
 func (c *Config) EtcdSocket() string { return filepath.Join(c.StateDir, "etcd.sock") }
 
-// nodeIPs are the node's addresses, that of the family first which pods have
-// first.
+// nodeIPs returns the node's addresses, starting with the cluster's primary IP family.
 func (c *Config) nodeIPs() []netip.Addr {
 	all := []netip.Addr{c.NodeIP}
 	if c.NodeIP2.IsValid() {
@@ -332,8 +330,7 @@ func (c *Config) nodeIPs() []netip.Addr {
 	return all
 }
 
-// dnsServiceIPs are the tenth addresses of the Service networks, as other
-// distributions have it.
+// dnsServiceIPs returns the tenth address of each Service network, as in other distributions.
 func (c *Config) dnsServiceIPs() []netip.Addr { return c.serviceIPs(10) }
 
 // serviceIPs is the n-th address of each Service network.
@@ -345,8 +342,8 @@ func (c *Config) serviceIPs(n int) []netip.Addr {
 	return out
 }
 
-// secondServiceIP is the API's address in the second Service network, where
-// there is one, as text for a certificate.
+// secondServiceIP returns the API's address in the second Service network, if any, as a certificate
+// SAN.
 func (c *Config) secondServiceIP() []string {
 	var out []string
 	for _, ip := range c.serviceIPs(1)[1:] {
@@ -363,16 +360,16 @@ func nthAddress(p netip.Prefix, n int) netip.Addr {
 	return addr
 }
 
-// fitFamilies finds the address that the node lacks to have one of each family
-// that pods have, once the cluster's networks are known, and keeps all of them.
-func (c *Config) fitFamilies() error {
-	if err := c.findFamilies(); err != nil {
+// completeNodeIPs gives the node an address in each IP family of the cluster, and saves the
+// addresses. The cluster's networks must be known.
+func (c *Config) completeNodeIPs() error {
+	if err := c.findMissingNodeIPs(); err != nil {
 		return err
 	}
 	return c.saveNodeIPs(c.nodeIPs())
 }
 
-func (c *Config) findFamilies() error {
+func (c *Config) findMissingNodeIPs() error {
 	for _, p := range c.ClusterCIDR.All() {
 		v6 := p.Addr().Is6()
 		if slices.ContainsFunc(c.nodeIPs(), func(a netip.Addr) bool { return a.Is6() == v6 }) {
@@ -387,7 +384,7 @@ func (c *Config) findFamilies() error {
 	return nil
 }
 
-// nodeIPFile keeps the address of the last start.
+// nodeIPFile stores the addresses of the last start.
 func (c *Config) nodeIPFile() string { return filepath.Join(c.DataDir, "node-ip") }
 
 func (c *Config) pkiDir() string { return filepath.Join(c.DataDir, "pki") }

@@ -29,7 +29,7 @@ func TestValidate(t *testing.T) {
 		{"host bits", func(c *Config) { c.ClusterCIDR = join.Networks{First: netip.MustParsePrefix("10.42.0.1/16")} }, "did you mean 10.42.0.0/16"},
 		{"overlap", func(c *Config) { c.ServiceCIDR = join.Networks{First: netip.MustParsePrefix("10.42.0.0/20")} }, "overlap"},
 		{"too small", func(c *Config) { c.ServiceCIDR = join.Networks{First: netip.MustParsePrefix("10.43.0.0/30")} }, "too small"},
-		{"two of one family", func(c *Config) { c.ClusterCIDR.Second = netip.MustParsePrefix("10.44.0.0/16") }, "one of IPv4 and one of IPv6"},
+		{"two of one family", func(c *Config) { c.ClusterCIDR.Second = netip.MustParsePrefix("10.44.0.0/16") }, "must be IPv4 and the other IPv6"},
 		{"pods of two families, Services of one", func(c *Config) { c.ClusterCIDR.Second = netip.MustParsePrefix("fd42::/48") }, "same address families"},
 		{"families in another order", func(c *Config) {
 			c.ClusterCIDR.Second = netip.MustParsePrefix("fd42::/48")
@@ -46,14 +46,14 @@ func TestValidate(t *testing.T) {
 		}, "overlap"},
 		{"two addresses of one family", func(c *Config) {
 			c.NodeIP, c.NodeIP2 = netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
-		}, "one of IPv4 and one of IPv6"},
+		}, "must be IPv4 and the other IPv6"},
 		{"a pool and another controller", func(c *Config) {
 			c.LoadBalancer, c.LoadBalancerPool = ports.None, pool("192.0.2.50")
-		}, "--load-balancer none leaves Services to another controller"},
+		}, "conflicts with --load-balancer none"},
 		{"a pool among the pods", func(c *Config) { c.LoadBalancerPool = pool("10.42.7.1-10.42.7.9") }, "--cluster-cidr 10.42.0.0/16 overlap"},
 		{"port", func(c *Config) { c.APIPort = 70000 }, "--api-port"},
 		{"a runtime over TCP", func(c *Config) { c.RuntimeEndpoint = "tcp://127.0.0.1:2375" }, "must be a unix socket"},
-		{"the daemon's own runtime", func(c *Config) { c.RuntimeEndpoint = "unix:///run/moot/containerd.sock" }, "leave the setting out"},
+		{"the daemon's own runtime", func(c *Config) { c.RuntimeEndpoint = "unix:///run/moot/containerd.sock" }, "omit the setting"},
 		{"driver", func(c *Config) { c.CgroupDriver = "none" }, "--cgroup-driver"},
 	}
 	for _, test := range tests {
@@ -123,7 +123,7 @@ func TestDualStackAddresses(t *testing.T) {
 		t.Errorf("Service addresses %s", got)
 	}
 	cfg.DataDir = t.TempDir()
-	if err := cfg.fitFamilies(); err != nil || cfg.NodeIP2 != netip.MustParseAddr("2001:db8::1") {
+	if err := cfg.completeNodeIPs(); err != nil || cfg.NodeIP2 != netip.MustParseAddr("2001:db8::1") {
 		t.Errorf("addresses that were given changed: %v, %v", cfg.nodeIPs(), err)
 	}
 	if got := cfg.savedNodeIPs(); fmt.Sprint(got) != fmt.Sprint(cfg.nodeIPs()) {

@@ -18,19 +18,19 @@ import (
 )
 
 const (
-	// conflictNews is how old a conflict may be to be told as an Event: as long
-	// as Events last.
-	conflictNews = time.Hour
-	// conflictSettle gathers the conflicts of one merge, conflictRetry is the
-	// pause after an Event could not be written.
+	// conflictMaxAge is the age up to which a conflict is reported as an Event. It equals the
+	// lifetime of Events.
+	conflictMaxAge = time.Hour
+	// conflictSettle is the delay that batches the conflicts of one merge. conflictRetry is the
+	// delay after writing an Event failed.
 	conflictSettle = time.Second
 	conflictRetry  = 10 * time.Second
 )
 
-// conflictPart tells users what merges did not keep, by an Event on the object,
-// for as long as this node leads.
-func (n *Node) conflictPart(keys *pki.Bundle, r *replica) part {
-	return part{name: "conflict events", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+// conflictComponent reports merge conflicts as Events on the affected objects while this node is
+// the leader.
+func (n *Node) conflictComponent(keys *pki.Bundle, r *replica) component {
+	return component{name: "conflict events", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		client, err := adminClient(keys)
 		if err != nil {
 			return err
@@ -38,15 +38,15 @@ func (n *Node) conflictPart(keys *pki.Bundle, r *replica) part {
 		ready()
 		changed, cancel := r.agent.Subscribe()
 		defer cancel()
-		told := map[string]bool{}
+		reported := map[string]bool{}
 		for ctx.Err() == nil {
 			watcher, err := r.db.Watch(ctx, store.WatchRequest{Key: []byte(store.ConflictPrefix), End: prefixEnd(store.ConflictPrefix)})
 			if err != nil {
 				return nil // the store is closing
 			}
-			err = n.tellConflicts(ctx, client, r, told)
+			err = n.reportConflicts(ctx, client, r, reported)
 			if err != nil && ctx.Err() == nil {
-				n.log.Warn("conflicts are not told as Events, trying again", "err", err)
+				n.log.Warn("could not report conflicts as Events; retrying", "err", err)
 			}
 			n.awaitConflicts(ctx, watcher, changed, err != nil)
 			watcher.Close()
@@ -55,22 +55,22 @@ func (n *Node) conflictPart(keys *pki.Bundle, r *replica) part {
 	}}
 }
 
-// awaitConflicts blocks until there may be something to tell.
+// awaitConflicts blocks until there may be new conflicts to report.
 func (n *Node) awaitConflicts(ctx context.Context, watcher *store.Watcher, changed <-chan struct{}, again bool) {
 	if again {
-		pause(ctx, conflictRetry)
+		sleep(ctx, conflictRetry)
 		return
 	}
 	select {
 	case <-ctx.Done():
-	case <-changed: // this node may lead now
+	case <-changed: // this node may be the leader now
 	case <-watcher.Events():
 	}
-	pause(ctx, conflictSettle)
+	sleep(ctx, conflictSettle)
 }
 
-// tellConflicts writes an Event for each recent conflict that is not in told.
-func (n *Node) tellConflicts(ctx context.Context, client kubernetes.Interface, r *replica, told map[string]bool) error {
+// reportConflicts writes an Event for each recent conflict that is not yet in reported.
+func (n *Node) reportConflicts(ctx context.Context, client kubernetes.Interface, r *replica, reported map[string]bool) error {
 	if !leads(r.agent) {
 		return nil
 	}
@@ -85,7 +85,7 @@ func (n *Node) tellConflicts(ctx context.Context, client kubernetes.Interface, r
 		name := conflictName(c)
 		kept[name] = true
 		when := max(c.LostAt, c.KeptAt).Time()
-		if told[name] || c.Observed() || now.Sub(when) > conflictNews {
+		if reported[name] || c.Observed() || now.Sub(when) > conflictMaxAge {
 			continue
 		}
 		object, err := conflictObject(ctx, r.db, c)
@@ -97,11 +97,11 @@ func (n *Node) tellConflicts(ctx context.Context, client kubernetes.Interface, r
 				return err
 			}
 		}
-		told[name] = true
+		reported[name] = true
 	}
-	for name := range told {
+	for name := range reported {
 		if !kept[name] {
-			delete(told, name)
+			delete(reported, name)
 		}
 	}
 	return nil
@@ -112,8 +112,8 @@ func conflictName(c *crdt.Conflict) string {
 	return fmt.Sprintf("%x", sum[:8])
 }
 
-// conflictObject is the object that a conflict is about as it stands now, or as
-// it was when it lost; nil when neither is an object.
+// conflictObject returns a reference to the object of a conflict. It uses the current value, or the
+// losing value if the key is gone. It returns nil if that value is not an object.
 func conflictObject(ctx context.Context, db *store.Store, c *crdt.Conflict) (*corev1.ObjectReference, error) {
 	found, err := db.Range(ctx, store.RangeRequest{Key: []byte(c.Key)})
 	if err != nil {
@@ -133,15 +133,15 @@ func conflictObject(ctx context.Context, db *store.Store, c *crdt.Conflict) (*co
 	}, nil
 }
 
-// writeConflictEvent names the place and not the values: they may be secret.
+// writeConflictEvent writes an Event that names the field but not the values, which may be secret.
 func writeConflictEvent(ctx context.Context, client kubernetes.Interface, name string, c *crdt.Conflict, object *corev1.ObjectReference, now time.Time) error {
 	namespace := object.Namespace
 	if namespace == "" {
 		namespace = metav1.NamespaceDefault
 	}
-	what := "The object was changed on two sides of a cut, and one of them was not kept"
+	what := "The object was changed on two sides of a partition, and one version was not kept"
 	if c.Path != "" {
-		what = c.Path + " was changed on two sides of a cut, and one change was not kept"
+		what = c.Path + " was changed on two sides of a partition, and one change was not kept"
 	}
 	event := &corev1.Event{
 		ObjectMeta:     metav1.ObjectMeta{Name: "merge." + name, Namespace: namespace},
@@ -157,12 +157,12 @@ func writeConflictEvent(ctx context.Context, client kubernetes.Interface, name s
 	case err == nil, apierrors.IsAlreadyExists(err):
 		return nil
 	case apierrors.IsNotFound(err), apierrors.HasStatusCause(err, corev1.NamespaceTerminatingCause):
-		return nil // its namespace went with it
+		return nil // the namespace is gone or terminating
 	}
 	return fmt.Errorf("write event on %s %s: %w", object.Kind, object.Name, err)
 }
 
-// prefixEnd is the end of the range of all keys with a prefix.
+// prefixEnd returns the end of the key range with the given prefix.
 func prefixEnd(prefix string) []byte {
 	end := []byte(prefix)
 	end[len(end)-1]++

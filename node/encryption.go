@@ -14,14 +14,15 @@ import (
 	"github.com/mootkube/moot/node/net/wireguard"
 )
 
-// encryptionLog is, in the state directory, that of the process that encrypts.
+// encryptionLog is the log of the userspace WireGuard process, in the state directory.
 const encryptionLog = "wireguard.log"
 
 func (c *Config) encrypts() bool {
 	return c.Encryption.On() && c.Network != mootnet.ModeNone
 }
 
-// publicKey is what the other members encrypt to this one with, nil if it cannot decrypt.
+// publicKey returns this node's WireGuard key and port for the member record, or nil if the node
+// does not encrypt.
 func (c *Config) publicKey(m *membership) (*join.Encryption, error) {
 	if !c.encrypts() || !wireguard.Supported() {
 		return nil, nil
@@ -33,8 +34,8 @@ func (c *Config) publicKey(m *membership) (*join.Encryption, error) {
 	return &join.Encryption{Key: key.PublicKey().String(), Port: c.EncryptionPort, NodeTraffic: m.NodeTraffic || c.Encryption != mootnet.EncryptAuto}, nil
 }
 
-// encrypt has the pod network encrypt to the members that are on the register.
-func (n *Node) encrypt(cfg *mootnet.Config, r *replica) {
+// configureEncryption makes the pod network encrypt traffic to the members in the member list.
+func (n *Node) configureEncryption(cfg *mootnet.Config, r *replica) {
 	cfg.Encryption, cfg.EncryptionPort = n.cfg.Encryption, n.cfg.EncryptionPort
 	cfg.KeyDir, cfg.EncryptionLog = n.cfg.pkiDir(), filepath.Join(n.cfg.StateDir, encryptionLog)
 	cfg.Helper = n.helperProgram()
@@ -60,8 +61,8 @@ func (n *Node) encrypt(cfg *mootnet.Config, r *replica) {
 	}
 }
 
-// renewEncryption gives this node another key. Packets wait for the moment that the others
-// take to learn it.
+// renewEncryption gives this node a new WireGuard key. Traffic stalls briefly until the other
+// members learn it.
 func (n *Node) renewEncryption(ctx context.Context, r *replica, m *membership) error {
 	if before, err := n.cfg.publicKey(m); err != nil || before == nil {
 		return err
@@ -83,7 +84,7 @@ func (n *Node) newKey() error {
 	return device.SetKey(key)
 }
 
-// watchKeys calls changed at first, and after each change of a key in the range.
+// watchKeys calls changed once at the start and then after each change in the key range.
 func watchKeys(ctx context.Context, db *store.Store, keys store.RangeRequest, changed func()) error {
 	for ctx.Err() == nil {
 		watcher, err := db.Watch(ctx, store.WatchRequest{Key: keys.Key, End: keys.End})

@@ -9,13 +9,13 @@ import (
 	"github.com/mootkube/moot/node/net/firewall"
 )
 
-const firewallWithin = 10 * time.Second // iptables waits for other programs
+const firewallWithin = 10 * time.Second // iptables waits for a lock that other programs may hold
 
-// checkFirewall names the chains of the host's firewall that drop packets of pods.
+// checkFirewall is the host check that lists the firewall chains that drop pod traffic.
 func checkFirewall(cfg Config) Finding {
 	f := Finding{Name: "firewall", Severity: OK, Detail: "lets pods pass"}
 	if cfg.Network == net.ModeNone {
-		f.Detail = "not looked at: the pod network is another program's"
+		f.Detail = "not checked: another program manages the pod network"
 		return f
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), firewallWithin)

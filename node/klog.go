@@ -9,10 +9,9 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// redirectUpstreamLogs sends what upstream's code logs through klog to log.
-// Its information is debug here: a quiet cluster says hundreds of such lines.
-// What comes through the standard library's logger, CoreDNS' lines for one, is
-// told apart by the level in its text.
+// redirectUpstreamLogs sends upstream's klog output to log. Info becomes debug, because even an
+// idle cluster logs hundreds of such lines. Lines from the standard library's logger, such as
+// CoreDNS's, get the level that their text names.
 func redirectUpstreamLogs(log *slog.Logger) {
 	klog.SetSlogLogger(slog.New(upstreamHandler{log.Handler()}))
 	stdlog.SetFlags(0)
@@ -36,13 +35,12 @@ func (l lineLogger) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// upstreamHandler takes upstream's levels down by one notch, and what would
-// alarm without reason down to debug.
+// upstreamHandler logs upstream's info messages, and known false alarms, at debug level.
 type upstreamHandler struct{ slog.Handler }
 
-// staleEndpoints is what an API server says that starts while others serve: it
-// takes their endpoints of default/kubernetes, which the leader keeps here, for
-// its own of before a crash.
+// staleEndpoints is a false alarm from an API server that starts while others run. It mistakes
+// their endpoints of default/kubernetes, which Moot's leader maintains, for its own from before a
+// crash.
 const staleEndpoints = "Found stale data, removed previous endpoints on kubernetes service"
 
 func upstreamLevel(level slog.Level) slog.Level {

@@ -18,16 +18,15 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// How long a node that leaves waits for its pods to end, and for the others to
-// have what it knows.
+// How long a leaving node waits for its pods to stop, and for the other members to replicate its
+// changes.
 const (
 	drainWithin = 2 * time.Minute
 	leaveWithin = 30 * time.Second
 	drainPoll   = 500 * time.Millisecond
 )
 
-// departure takes nodes out of the cluster: this one, which lives, or another
-// that is dead.
+// departure implements [Cluster]: it removes this node or another member.
 type departure struct {
 	n       *Node
 	keys    *pki.Bundle
@@ -35,7 +34,7 @@ type departure struct {
 	member  *membership
 }
 
-// Leave moves this node's pods away, hands over and ends the daemon for good.
+// Leave drains this node, hands over its work and stops the daemon permanently.
 func (d *departure) Leave(ctx context.Context, say func(string)) error {
 	client, err := adminClient(d.keys)
 	if err != nil {
@@ -48,43 +47,43 @@ func (d *departure) Leave(ctx context.Context, say func(string)) error {
 		}
 	}
 	if others == 0 {
-		return errors.New("no other member is alive: what this node alone holds would be lost; stop the daemon instead, or remove its data directory")
+		return errors.New("no other member is alive, so data that only this node has would be lost; stop the daemon instead, or remove its data directory")
 	}
 	say("moving pods away")
 	if err := drain(ctx, client, d.n.cfg.NodeName); err != nil {
 		return err
 	}
 	say("handing over")
-	// From here on it is not given up halfway when who asked for it goes away: a
-	// node without its Node is of no use, and its kubelet makes none.
+	// From here on, continue even if the client disconnects. A node without its Node object is
+	// useless, and the kubelet does not recreate it.
 	leaving, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveWithin)
 	defer cancel()
 	node, err := takeNode(leaving, client, d.n.cfg.NodeName)
 	if err != nil {
 		return err
 	}
-	d.n.park(leaving, d.replica.once) // so that the others need no vote of it
-	d.n.leaving.Store(true)           // its own removal is no surprise
+	d.n.park(leaving, d.replica.once) // so that the others do not need its vote
+	d.n.leaving.Store(true)           // it expects its own removal from now on
 	if err := d.replica.agent.Leave(leaving); err != nil {
 		d.n.leaving.Store(false)
 		d.replica.once.agent.Stay()
 		staying, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveWithin)
 		defer cancel()
-		return errors.Join(fmt.Errorf("%w; this node stays a member: try again, or kubectl uncordon %s", err, d.n.cfg.NodeName), putBack(staying, client, node))
+		return errors.Join(fmt.Errorf("%w; this node stays a member: try again, or kubectl uncordon %s", err, d.n.cfg.NodeName), recreateNode(staying, client, node))
 	}
-	if err := d.n.amend(d.member, func() { d.member.Left, d.member.Secret = true, true }); err != nil {
+	if err := d.n.updateMembership(d.member, func() { d.member.Left, d.member.Secret = true, true }); err != nil {
 		return err
 	}
-	say("left; the daemon ends")
+	say("left; the daemon stops")
 	d.n.leftOnce.Do(func() { close(d.n.left) })
 	return nil
 }
 
-// Remove takes a member off the register, locks its machine out, and deletes its Node and
-// pods. One that lives is left alone unless force is set.
+// Remove deletes a member from the member list, locks its machine out, and deletes its Node and
+// pods. It rejects a live member unless force is set.
 func (d *departure) Remove(ctx context.Context, name string, force bool, say func(string)) error {
 	if name == d.n.cfg.NodeName {
-		return errors.New("this is the node itself; to take it out, run moot leave")
+		return errors.New("cannot remove the local node; run moot leave instead")
 	}
 	client, err := adminClient(d.keys)
 	if err != nil {
@@ -94,11 +93,11 @@ func (d *departure) Remove(ctx context.Context, name string, force bool, say fun
 		return err
 	}
 	say("deleting its Node and pods")
-	return forgetNode(ctx, client, name)
+	return deleteNodeAndPods(ctx, client, name)
 }
 
-// deleteSecrets deletes from the disk of a node that left what opens doors in its cluster, and
-// the cluster's objects, Secrets among them.
+// deleteSecrets deletes the cluster's keys, the kubeconfig and the store, which contains Secrets,
+// from a node that has left.
 func (c *Config) deleteSecrets() error {
 	var errs []error
 	for _, path := range []string{c.pkiDir(), c.storeDir(), c.KubeconfigPath()} {
@@ -118,13 +117,13 @@ func adminClient(keys *pki.Bundle) (kubernetes.Interface, error) {
 	config.QPS = -1 // the API server is in the same process
 	client, err := kubernetes.NewForConfig(config)
 	if err != nil {
-		return nil, fmt.Errorf("make administrator's client: %w", err)
+		return nil, fmt.Errorf("create administrator's client: %w", err)
 	}
 	return client, nil
 }
 
-// drain takes new pods off the node and deletes those that others make again
-// elsewhere, until they have ended.
+// drain cordons the node, deletes the pods that can move to another node, and waits until they are
+// gone.
 func drain(ctx context.Context, client kubernetes.Interface, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, drainWithin)
 	defer cancel()
@@ -139,29 +138,29 @@ func drain(ctx context.Context, client kubernetes.Interface, node string) error 
 	err = wait.PollUntilContextCancel(ctx, drainPoll, true, func(ctx context.Context) (bool, error) {
 		pods, err := podsOf(ctx, client, node)
 		if err != nil {
-			return false, nil // asked again
+			return false, nil // retry
 		}
 		left := 0
 		for i := range pods {
 			pod := &pods[i]
-			if stays(pod) {
+			if isNodeBound(pod) {
 				continue
 			}
 			left++
 			if pod.DeletionTimestamp == nil {
-				_ = client.CoreV1().Pods(pod.Namespace).Delete(ctx, pod.Name, metav1.DeleteOptions{}) // found again if it failed
+				_ = client.CoreV1().Pods(pod.Namespace).Delete(ctx, pod.Name, metav1.DeleteOptions{}) // the next poll retries
 			}
 		}
 		return left == 0, nil
 	})
 	if err != nil {
-		return fmt.Errorf("wait for the pods of %s to end: %w", node, err)
+		return fmt.Errorf("wait for the pods of %s to stop: %w", node, err)
 	}
 	return nil
 }
 
-// stays reports whether a pod lives and dies with its node.
-func stays(pod *corev1.Pod) bool {
+// isNodeBound reports whether a pod cannot move: it is a mirror pod or belongs to a DaemonSet.
+func isNodeBound(pod *corev1.Pod) bool {
 	if _, mirror := pod.Annotations[corev1.MirrorPodAnnotationKey]; mirror {
 		return true
 	}
@@ -177,7 +176,7 @@ func podsOf(ctx context.Context, client kubernetes.Interface, node string) ([]co
 	return list.Items, nil
 }
 
-// takeNode is forgetNode, and returns the Node, nil if there was none.
+// takeNode calls deleteNodeAndPods and returns the deleted Node, or nil if there was none.
 func takeNode(ctx context.Context, client kubernetes.Interface, name string) (*corev1.Node, error) {
 	node, err := client.CoreV1().Nodes().Get(ctx, name, metav1.GetOptions{})
 	switch {
@@ -186,25 +185,26 @@ func takeNode(ctx context.Context, client kubernetes.Interface, name string) (*c
 	case err != nil:
 		return nil, fmt.Errorf("read node %s: %w", name, err)
 	}
-	return node, forgetNode(ctx, client, name)
+	return node, deleteNodeAndPods(ctx, client, name)
 }
 
-// putBack makes a Node that was taken anew: a kubelet makes one at its start only.
-func putBack(ctx context.Context, client kubernetes.Interface, node *corev1.Node) error {
+// recreateNode creates a Node again that takeNode deleted. The kubelet only registers it at
+// startup.
+func recreateNode(ctx context.Context, client kubernetes.Interface, node *corev1.Node) error {
 	if node == nil {
 		return nil
 	}
 	node = node.DeepCopy()
 	node.UID, node.ResourceVersion = "", ""
 	if _, err := client.CoreV1().Nodes().Create(ctx, node, metav1.CreateOptions{}); err != nil && !apierrors.IsAlreadyExists(err) {
-		return fmt.Errorf("put node %s back: %w; restart its daemon", node.Name, err)
+		return fmt.Errorf("recreate node %s: %w; restart its daemon", node.Name, err)
 	}
 	return nil
 }
 
-// forgetNode deletes what the cluster holds of a node that is gone: its pods at
-// once, since nobody is there to end them, and its Node.
-func forgetNode(ctx context.Context, client kubernetes.Interface, node string) error {
+// deleteNodeAndPods deletes a Node and its pods. The pods get no grace period, because no kubelet
+// is left to stop them.
+func deleteNodeAndPods(ctx context.Context, client kubernetes.Interface, node string) error {
 	pods, err := podsOf(ctx, client, node)
 	if err != nil {
 		return err

@@ -24,7 +24,7 @@ func TestNodeIsPutBack(t *testing.T) {
 			t.Errorf("%s was not taken: %v, %v", name, list.Items, err)
 		}
 		for range 2 { // also where the kubelet was quicker
-			if err := putBack(t.Context(), client, node); err != nil {
+			if err := recreateNode(t.Context(), client, node); err != nil {
 				t.Fatal(err)
 			}
 		}

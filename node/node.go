@@ -1,17 +1,16 @@
-// Package node makes one program of the parts: it checks the host, lays out
-// the directories, starts the parts in order, tells how the node is, and stops
-// them in the opposite order.
+// Package node assembles the daemon from its components. It checks the host, creates the
+// directories, starts the components in order, reports their status, and stops them in reverse
+// order. README.md in this directory says which file does what.
 //
-// Data flow: settings come in as a [Config]; each part gets the few values it
-// needs, as paths, addresses and sockets; the parts speak to each other over
-// the same sockets that other programs would use (etcd API, Kubernetes API,
-// CRI), so nothing here carries their data.
+// Data flow: settings arrive as a [Config]. Each component gets the few paths, addresses and
+// sockets that it needs. Components talk to each other over the same sockets that other programs
+// would use (etcd API, Kubernetes API, CRI), so their data does not pass through this package.
 //
-// Goroutines: one for each part, owned by [Node.Run]; when it returns they
-// have ended, or were reported as left behind.
+// Goroutines: [Node.Run] owns one per component. When it returns, each has ended or has been logged
+// as abandoned.
 //
-// It refuses to change a host that fails [Check], to share a data directory
-// with another daemon, and to touch a running pod when it stops.
+// Limits: a node does not change a host that fails [Check], does not share a data directory with
+// another daemon, and leaves pods running when it stops.
 package node
 
 import (
@@ -35,46 +34,46 @@ import (
 	"github.com/mootkube/moot/node/runtime"
 )
 
-// Progress is one line of a node's start.
+// Progress is one line of startup output.
 type Progress struct {
 	Ready bool          // the whole node is up: Name is the node's name
-	Name  string        // the part that became ready
-	Took  time.Duration // from that part's start
-	Notes []string      // what a user should know
+	Name  string        // the component that became ready
+	Took  time.Duration // since that component started
+	Notes []string      // extra lines for the user
 }
 
-// restartWindow is how long the others wait for a daemon that was stopped.
+// restartWindow is how long the other members wait for a stopped daemon to return.
 const restartWindow = time.Minute
 
-// Node is one node, not yet started.
+// Node is the daemon. Create it with [New] and start it with [Node.Run].
 type Node struct {
-	cfg      Config
-	log      *slog.Logger
-	progress func(Progress)
-	notifier Notifier
-	board    board
-	control  control
-	founds   bool // this start begins a cluster
-	enters   bool // this start makes the node a member: it begins a cluster or joined one
+	cfg        Config
+	log        *slog.Logger
+	progress   func(Progress)
+	notifier   Notifier
+	board      board
+	control    control
+	newCluster bool // this start creates a new cluster
+	newMember  bool // this start creates or joins a cluster
 
-	memberMu sync.Mutex // guards the membership once parts run
+	memberMu sync.Mutex // guards the membership once components run
 
-	leaving  atomic.Bool   // this node is on its way out of its cluster, or was taken out
+	leaving  atomic.Bool   // this node is leaving its cluster or was removed
 	left     chan struct{} // closed when this node has left its cluster
 	leftOnce sync.Once
 
-	registerMu sync.Mutex // held while this node's entry and what it says are changed
+	registerMu sync.Mutex // held while this node's member record or its inputs change
 
 	removed removedMachines
 
-	services *proxy.Proxy     // set before parts run
-	external runtime.External // likewise, if there is one
+	services *proxy.Proxy     // set before components run
+	external runtime.External // set before components run, if the runtime is external
 
-	apiOnly     chan struct{} // closed when the start goes on without a kubelet
+	apiOnly     chan struct{} // closed when startup continues without a kubelet
 	apiOnlyOnce sync.Once
 }
 
-// New checks the settings. It starts nothing and touches nothing.
+// New validates the settings and returns a Node. It starts nothing and writes nothing.
 func New(cfg Config, log *slog.Logger, progress func(Progress), notifier Notifier) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -90,9 +89,8 @@ func New(cfg Config, log *slog.Logger, progress func(Progress), notifier Notifie
 	return n, nil
 }
 
-// Run is the node's life: it returns nil when ctx ended and the parts have
-// stopped, [ErrLeft] when the node left its cluster, or the first failure. It may
-// be called once in a process.
+// Run runs the node. It returns nil once ctx has ended and all components have stopped, [ErrLeft]
+// if the node left its cluster, or the first failure. Call it only once per process.
 func (n *Node) Run(ctx context.Context) (err error) {
 	unlock, err := n.prepare()
 	if err != nil {
@@ -129,10 +127,10 @@ func (n *Node) Run(ctx context.Context) (err error) {
 			err = errors.Join(err, failed)
 		}
 	}()
-	s := newStack(n.log, n.partReady)
-	defer func() { n.forgetServers(err) }()
+	s := newStack(n.log, n.componentReady)
+	defer func() { n.forgetAPIServers(err) }()
 	defer s.stop()
-	defer func() { n.warnUntold(n.notifier.SendEnd(err, s.stopsWithin())) }()
+	defer func() { n.logNotifyError(n.notifier.SendEnd(err, s.stopsWithin())) }()
 	defer n.announceRestart(replica.agent)
 	defer n.handOver()
 	defer func() {
@@ -166,19 +164,19 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	return nil
 }
 
-// announceRestart tells the others that the daemon will be back: nothing moves
-// meanwhile, and another leads at once.
+// announceRestart tells the other members that the daemon will be back. Its pods are not moved
+// meanwhile, and another member takes over as leader at once.
 func (n *Node) announceRestart(agent *gossip.Agent) {
 	if n.leaving.Load() {
-		return // it will not
+		return // it will not be back
 	}
 	if err := agent.Restarting(restartWindow); err != nil {
-		n.log.Warn("the members were not told of the restart", "err", err)
+		n.log.Warn("could not announce the restart to the other members", "err", err)
 	}
 }
 
-// handOver leads this node's clients of the API and of DNS to other nodes while
-// this one still answers.
+// handOver redirects this node's API and DNS clients to other nodes while the local servers still
+// answer.
 func (n *Node) handOver() {
 	if n.services == nil {
 		return
@@ -188,23 +186,21 @@ func (n *Node) handOver() {
 	}
 }
 
-// prepare checks the host, takes the data directory's lock and makes the
-// directories.
+// prepare creates the directories, locks the data directory and checks the host.
 func (n *Node) prepare() (unlock func(), err error) {
-	found, lookErr := n.cfg.lookAtHost()
+	found, listErr := n.cfg.listHostDirectories()
 	for _, dir := range []string{n.cfg.DataDir, n.cfg.StateDir} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
-			return nil, fmt.Errorf("make directory: %w; run it with sudo, or choose another directory", err)
+			return nil, fmt.Errorf("create directory: %w; run it with sudo, or choose another directory", err)
 		}
 	}
-	// The lock comes first: a second daemon should hear of the first, not of
-	// the ports it holds.
+	// Lock first, so that a second daemon reports the running daemon and not its busy ports.
 	unlock, err = lockDir(n.cfg.DataDir)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(lookErr, n.cfg.recordHost(found)); err != nil {
-		n.log.Warn("moot reset will not know all that was on this machine before", "err", err)
+	if err := errors.Join(listErr, n.cfg.recordHost(found)); err != nil {
+		n.log.Warn("could not record the state of this machine; moot reset may not restore all of it", "err", err)
 	}
 	findings := checkHost(n.cfg)
 	if err := Failed(findings); err != nil {
@@ -219,11 +215,11 @@ func (n *Node) prepare() (unlock func(), err error) {
 	return unlock, nil
 }
 
-// errInUse is the error of [lockDir] where a daemon runs.
+// errInUse is returned by [lockDir] if a daemon is using the directory.
 var errInUse = errors.New("in use by another moot; stop it, or choose another --data-dir")
 
-// lockDir makes sure that one daemon at a time works on a data directory. The
-// kernel drops the lock with the process, however it ends.
+// lockDir ensures that only one daemon uses a data directory. The kernel releases the lock when the
+// process ends.
 func lockDir(dir string) (unlock func(), err error) {
 	path := filepath.Join(dir, lockFile)
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_CLOEXEC, 0o600)
@@ -240,29 +236,29 @@ func lockDir(dir string) (unlock func(), err error) {
 	return func() { _ = file.Close() }, nil
 }
 
-func (n *Node) partReady(name string, took time.Duration) {
+func (n *Node) componentReady(name string, took time.Duration) {
 	n.board.update(func(s *Status) {
-		s.Parts = append(s.Parts, PartStatus{Name: name, Seconds: took.Seconds()})
+		s.Components = append(s.Components, ComponentStatus{Name: name, Seconds: took.Seconds()})
 	})
 	n.notify("STATUS=" + name + " ready")
 	n.progress(Progress{Name: name, Took: took})
 }
 
-// announce tells everyone who asked that the node is up, and who begins a
-// cluster how other machines join it.
+// announce reports to the user and to systemd that the node is up. On the first node of a new
+// cluster it also prints the join command.
 func (n *Node) announce(ctx context.Context, r *replica) {
 	degraded := n.board.start()
 	notes := []string{
 		"kubeconfig " + n.cfg.KubeconfigPath(),
 		"try        sudo moot kubectl get pods -A",
 	}
-	if n.founds {
+	if n.newCluster {
 		if command, err := n.joinCommand(ctx, r); err != nil {
-			n.log.Warn("no join token could be made", "err", err)
+			n.log.Warn("could not create a join token", "err", err)
 		} else {
 			notes = append(notes, "add a node  "+command)
 		}
-		notes = append(notes, "NOTE       this machine began a cluster of its own; to be a member of another instead, remove "+n.cfg.DataDir+" and start it with --join")
+		notes = append(notes, "NOTE       this machine created a new cluster; to join an existing cluster instead, remove "+n.cfg.DataDir+" and start it with --join")
 	}
 	for _, d := range degraded {
 		notes = append(notes, "WITHOUT    "+d)
@@ -271,16 +267,16 @@ func (n *Node) announce(ctx context.Context, r *replica) {
 	n.notify("READY=1", "STATUS=ready")
 }
 
-func (n *Node) notify(assignments ...string) { n.warnUntold(n.notifier.Send(assignments...)) }
+func (n *Node) notify(assignments ...string) { n.logNotifyError(n.notifier.Send(assignments...)) }
 
-func (n *Node) warnUntold(err error) {
+func (n *Node) logNotifyError(err error) {
 	if err != nil {
-		n.log.Warn("systemd was not told", "err", err)
+		n.log.Warn("could not notify systemd", "err", err)
 	}
 }
 
-// issueKeys makes the node's keys and certificates complete and valid. It may be
-// called while the parts run: they take what was replaced.
+// issueKeys creates or renews the node's keys and certificates as needed. It is safe to call while
+// components run: they reload replaced files.
 func (n *Node) issueKeys(m *membership) (*pki.Bundle, error) {
 	n.memberMu.Lock()
 	defer n.memberMu.Unlock()

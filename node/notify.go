@@ -9,13 +9,12 @@ import (
 	"time"
 )
 
-// Notifier tells systemd how the service is (sd_notify(3)). The zero value
-// tells nobody.
+// Notifier reports the service's state to systemd (sd_notify(3)). The zero value does nothing.
 type Notifier struct{ socket string }
 
-// TakeNotifier takes systemd's notification variables out of the environment,
-// for the embedded API server would report itself ready, and clear them, long
-// before the node is.
+// TakeNotifier removes systemd's notification variables from the environment and returns a Notifier
+// for them. Otherwise the embedded API server would report readiness, and clear the variables, long
+// before the node is ready.
 func TakeNotifier() (Notifier, error) {
 	n := Notifier{socket: os.Getenv("NOTIFY_SOCKET")}
 	for _, name := range []string{"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"} {
@@ -42,14 +41,13 @@ func (n Notifier) Send(assignments ...string) error {
 	return nil
 }
 
-// SendEnd tells systemd that the daemon stops because of err, which is nil when
-// it was asked to, and that this may take up to within.
+// SendEnd tells systemd that the daemon is stopping and that this may take up to within. err is the
+// cause, or nil for a requested stop.
 //
-// A daemon that is to be started again in place must not say that it stops:
-// systemd kills whatever is still alive TimeoutStopSec= after STOPPING=1, and no
-// later READY=1 changes that. It does not say RELOADING=1 either. Older systemd
-// versions (before 250 or so) never notice when a service ends while it reloads.
-// To systemd it is one process that runs on, and whose status text changes.
+// A daemon that restarts in place must not send STOPPING=1: systemd kills whatever is still alive
+// TimeoutStopSec= later, even after another READY=1. It does not send RELOADING=1 either, because
+// systemd versions before about 250 miss the exit of a service that is reloading. So systemd sees
+// one process that keeps running and changes its status text.
 func (n Notifier) SendEnd(err error, within time.Duration) error {
 	if errors.Is(err, ErrStartAgain) {
 		reason, _, _ := strings.Cut(err.Error(), "\n")

@@ -14,16 +14,15 @@ import (
 // nodeObjectPrefix is where Nodes are stored.
 const nodeObjectPrefix = objectPrefix + "minions/"
 
-// errPodCIDRsMoved means that the Node is not what it was taken for.
+// errPodCIDRsMoved means that the Node is gone or differs from what the caller expected.
 var errPodCIDRsMoved = errors.New("the Node has changed")
 
-// replacePodCIDRs changes a Node's pod networks in the store, where the API's
-// rule that they are for good does not reach. It does so only if they are what
-// from says and nobody writes the Node meanwhile. The rest of the object, its
-// unknown fields included, stays.
+// replacePodCIDRs changes a Node's pod CIDRs directly in the store, because the API treats them as
+// immutable. It fails unless they equal from and nobody writes the Node concurrently. All other
+// fields are preserved, including unknown ones.
 func replacePodCIDRs(ctx context.Context, db *store.Store, name string, from, to []string) error {
 	if len(to) == 0 {
-		return errors.New("a node without a pod network")
+		return errors.New("a node needs at least one pod network")
 	}
 	key := []byte(nodeObjectPrefix + name)
 	found, err := db.Range(ctx, store.RangeRequest{Key: key})
@@ -54,7 +53,7 @@ func replacePodCIDRs(ctx context.Context, db *store.Store, name string, from, to
 func withPodCIDRs(stored []byte, from, to []string) ([]byte, error) {
 	var object map[string]any
 	decoder := json.NewDecoder(bytes.NewReader(stored))
-	decoder.UseNumber() // as they were written
+	decoder.UseNumber() // preserve numbers exactly
 	if err := decoder.Decode(&object); err != nil {
 		return nil, fmt.Errorf("decode stored Node: %w", err)
 	}

@@ -13,19 +13,20 @@ import (
 	security "k8s.io/pod-security-admission/api"
 )
 
-// PodSecurity is the level that new namespaces get which name none. It is a flag's value.
+// PodSecurity is the Pod Security level for new namespaces that specify none. It implements
+// pflag.Value.
 type PodSecurity string
 
-// Levels of [PodSecurity] beside those of Kubernetes.
-const podSecurityAsIs PodSecurity = "" // whatever the cluster has
+// podSecurityAsIs is the value of an unset flag.
+const podSecurityAsIs PodSecurity = "" // keep the cluster's current setting
 
-// String is the level as it is written.
+// String returns the level's name.
 func (p *PodSecurity) String() string { return string(*p) }
 
-// Type names the values of the flag.
+// Type lists the allowed values for the flag's help.
 func (p *PodSecurity) Type() string { return "privileged|baseline|restricted" }
 
-// Set reads a level.
+// Set parses a level.
 func (p *PodSecurity) Set(s string) error {
 	level, err := security.ParseLevel(s)
 	if err != nil || s == "" {
@@ -37,19 +38,19 @@ func (p *PodSecurity) Set(s string) error {
 
 const podSecurityPolicy = "moot-pod-security"
 
-// ensurePodSecurity has the API server label new namespaces with the level.
+// ensurePodSecurity installs an admission policy that labels new namespaces with the level.
 func (n *Node) ensurePodSecurity(ctx context.Context, client kubernetes.Interface) error {
 	policies, bindings := client.AdmissionregistrationV1().MutatingAdmissionPolicies(), client.AdmissionregistrationV1().MutatingAdmissionPolicyBindings()
 	switch n.cfg.PodSecurity {
 	case podSecurityAsIs:
 		return nil
-	case PodSecurity(security.LevelPrivileged): // as without a label
+	case PodSecurity(security.LevelPrivileged): // the same as no label
 		err := bindings.Delete(ctx, podSecurityPolicy, metav1.DeleteOptions{})
 		if err == nil || apierrors.IsNotFound(err) {
 			err = policies.Delete(ctx, podSecurityPolicy, metav1.DeleteOptions{})
 		}
 		if err != nil && !apierrors.IsNotFound(err) {
-			return fmt.Errorf("end the level of new namespaces: %w", err)
+			return fmt.Errorf("remove the default pod security level: %w", err)
 		}
 		return nil
 	}
@@ -64,11 +65,11 @@ func (n *Node) ensurePodSecurity(ctx context.Context, client kubernetes.Interfac
 		WithMutations(applyv1.Mutation().WithPatchType(admissionv1.PatchTypeApplyConfiguration).
 			WithApplyConfiguration(applyv1.ApplyConfiguration().WithExpression(label))))
 	if _, err := policies.Apply(ctx, policy, as); err != nil {
-		return fmt.Errorf("set the level of new namespaces: %w", err)
+		return fmt.Errorf("set the default pod security level: %w", err)
 	}
 	binding := applyv1.MutatingAdmissionPolicyBinding(podSecurityPolicy).WithSpec(applyv1.MutatingAdmissionPolicyBindingSpec().WithPolicyName(podSecurityPolicy))
 	if _, err := bindings.Apply(ctx, binding, as); err != nil {
-		return fmt.Errorf("set the level of new namespaces: %w", err)
+		return fmt.Errorf("set the default pod security level: %w", err)
 	}
 	return nil
 }

@@ -19,24 +19,24 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// removedMachines are those that were removed from the cluster. Their certificates name them,
-// and are refused at every port.
+// removedMachines tracks the machines that were removed from the cluster. Certificates name their
+// machine, so every port can reject those of removed machines.
 type removedMachines struct {
-	learning sync.Mutex // held while the register is read, so that the newest reading stays
+	reloading sync.Mutex // held while the member list is read, so that the newest read wins
 
 	mu        sync.Mutex
-	machines  map[string]bool // by the first characters
+	machines  map[string]bool // by machineKey
 	addresses map[netip.Addr]bool
-	requests  map[string]map[*http.Request]context.CancelFunc // to the API, by machine
+	requests  map[string]map[*http.Request]context.CancelFunc // running API requests, by machine
 }
 
-// machineKey is as much of a machine's name as all that name it have.
+// machineKey returns the prefix of a machine ID that all references to the machine contain.
 func machineKey(machine string) string { return machine[:min(len(machine), 16)] }
 
-// learn reads the register anew, and ends what removed machines still do.
-func (r *removedMachines) learn(ctx context.Context, registry *join.Registry) error {
-	r.learning.Lock()
-	defer r.learning.Unlock()
+// reload reads the member list again and cancels the running requests of removed machines.
+func (r *removedMachines) reload(ctx context.Context, registry *join.Registry) error {
+	r.reloading.Lock()
+	defer r.reloading.Unlock()
 	removed, err := registry.Removed(ctx)
 	if err != nil {
 		return err
@@ -53,7 +53,7 @@ func (r *removedMachines) learn(ctx context.Context, registry *join.Registry) er
 		}
 	}
 	for _, m := range members {
-		delete(addresses, m.Address.Addr()) // another machine has it
+		delete(addresses, m.Address.Addr()) // a current member uses the address
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -80,12 +80,12 @@ func (r *removedMachines) hasAddress(addr netip.Addr) bool {
 	return r.addresses[addr]
 }
 
-// refuses says whether a client's certificate is that of a removed machine.
+// refuses reports whether a client certificate belongs to a removed machine.
 func (r *removedMachines) refuses(certificates []*x509.Certificate) bool {
 	return len(certificates) > 0 && r.has(pki.Machine(certificates[0]))
 }
 
-// filter keeps removed machines from the API, also from what they watch there.
+// filter rejects API requests from removed machines and lets reload cancel their watches.
 func (r *removedMachines) filter(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		if req.TLS == nil || len(req.TLS.PeerCertificates) == 0 {
@@ -94,12 +94,12 @@ func (r *removedMachines) filter(next http.Handler) http.Handler {
 		}
 		ctx, cancel := context.WithCancel(req.Context())
 		defer cancel()
-		release, ok := r.note(req, machineKey(pki.Machine(req.TLS.PeerCertificates[0])), cancel)
+		release, ok := r.track(req, machineKey(pki.Machine(req.TLS.PeerCertificates[0])), cancel)
 		if !ok {
-			status := apierrors.NewUnauthorized("the machine that this certificate was made on was removed from the cluster; take a kubeconfig of a member").Status()
+			status := apierrors.NewUnauthorized("the machine that issued this certificate was removed from the cluster; use a kubeconfig from a current member").Status()
 			w.Header().Set("Content-Type", "application/json")
 			w.WriteHeader(http.StatusUnauthorized)
-			_ = json.NewEncoder(w).Encode(status) // the client hung up: nobody to tell
+			_ = json.NewEncoder(w).Encode(status) // fails only if the client hung up
 			return
 		}
 		defer release()
@@ -107,7 +107,7 @@ func (r *removedMachines) filter(next http.Handler) http.Handler {
 			w = responsewriter.WrapForHTTP1Or2(hijacker{w, func(conn net.Conn) {
 				context.AfterFunc(ctx, func() {
 					if r.refuses(req.TLS.PeerCertificates) {
-						_ = conn.Close() // its user sees the error
+						_ = conn.Close() // the connection's reader gets the error
 					}
 				})
 			}})
@@ -116,8 +116,8 @@ func (r *removedMachines) filter(next http.Handler) http.Handler {
 	})
 }
 
-// hijacker lets a removal close a connection that exec or port-forward has taken over: these
-// do not end with their request's context.
+// hijacker lets a removal close connections that exec or port-forward hijacked. These do not end
+// with their request's context.
 type hijacker struct {
 	http.ResponseWriter
 	taken func(net.Conn)
@@ -133,8 +133,8 @@ func (h hijacker) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	return conn, buffered, err
 }
 
-// note remembers a request while it is served. ok is false for a removed machine.
-func (r *removedMachines) note(req *http.Request, machine string, cancel context.CancelFunc) (release func(), ok bool) {
+// track records a request while it is served. ok is false for a removed machine.
+func (r *removedMachines) track(req *http.Request, machine string, cancel context.CancelFunc) (release func(), ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if machine == "" {
@@ -160,15 +160,15 @@ func (r *removedMachines) note(req *http.Request, machine string, cancel context
 	}, true
 }
 
-// removedPart keeps up with which machines are removed.
-func (n *Node) removedPart(r *replica) part {
-	return part{name: "removed machines", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+// removedComponent keeps the set of removed machines up to date.
+func (n *Node) removedComponent(r *replica) component {
+	return component{name: "removed machines", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		group, ctx := errgroup.WithContext(ctx)
-		for _, keys := range []store.RangeRequest{join.RemovedMachines(), join.Members()} { // a new member may have the address of an old one
+		for _, keys := range []store.RangeRequest{join.RemovedMachines(), join.Members()} { // a new member may reuse the address of a removed one
 			group.Go(func() error {
 				return watchKeys(ctx, r.db, keys, func() {
 					if err := n.lockOut(ctx, r); err != nil && ctx.Err() == nil {
-						n.log.Warn("machines that were removed may not all be locked out", "err", err)
+						n.log.Warn("could not lock out all removed machines", "err", err)
 					}
 					ready()
 				})
@@ -178,17 +178,17 @@ func (n *Node) removedPart(r *replica) part {
 	}}
 }
 
-// lockOut takes nothing any more from machines that are on the list now.
+// lockOut reloads the set of removed machines and closes their connections.
 func (n *Node) lockOut(ctx context.Context, r *replica) error {
-	if err := n.removed.learn(ctx, r.registry); err != nil {
+	if err := n.removed.reload(ctx, r.registry); err != nil {
 		return err
 	}
 	r.agent.CloseRemoved()
 	return nil
 }
 
-// removeMember takes a member out and locks its machine out. One that lives is left alone
-// unless force is set.
+// removeMember removes a member and locks its machine out. It rejects a live member unless force is
+// set.
 func (n *Node) removeMember(ctx context.Context, r *replica, name string, force bool) error {
 	if !force {
 		if err := r.agent.CheckDead(ctx, name); err != nil {

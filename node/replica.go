@@ -19,12 +19,10 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// ErrStartAgain means that the daemon has to be started again, and that this
-// will help: its address or its keys have changed.
+// ErrStartAgain means that the daemon must restart because its address or its keys changed.
 var ErrStartAgain = errors.New("start the daemon again")
 
-// replica is this node's copy of the cluster's state and its exchange with the
-// other members.
+// replica is this node's copy of the cluster state, and the agents that replicate it.
 type replica struct {
 	db       *store.Store
 	agent    *gossip.Agent
@@ -38,8 +36,8 @@ type replica struct {
 
 func (c *Config) storeDir() string { return filepath.Join(c.DataDir, "store") }
 
-// openReplica opens the store, which then has to be closed, and makes the
-// agent. It starts neither.
+// openReplica opens the store and creates the gossip agent, but starts neither. The store must be
+// closed later.
 func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 	identity, err := keys.PeerIdentity()
 	if err != nil {
@@ -115,15 +113,15 @@ func liveMembers(members []gossip.Member) []join.Live {
 	return out
 }
 
-// measure fills in what the replica says of itself and of the cluster.
-func (r *replica) measure(s *Status) {
+// fillStatus adds the state of the store and of the cluster to s.
+func (r *replica) fillStatus(s *Status) {
 	s.Status = r.agent.Status()
 	s.Store = StoreStatus{Revision: r.db.Revision(), CompactedRevision: r.db.CompactRevision(), Bytes: r.db.Size()}
 }
 
-// storePart runs the store. It closes it at the end.
-func (n *Node) storePart(r *replica) part {
-	return part{name: "store", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
+// storeComponent runs the store. It closes it at the end.
+func (n *Node) storeComponent(r *replica) component {
+	return component{name: "store", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
 		ready()
 		var group sync.WaitGroup
 		group.Go(func() { r.schemas.follow(ctx, r.db, n.log) })
@@ -134,11 +132,10 @@ func (n *Node) storePart(r *replica) part {
 	}}
 }
 
-// gossipPart takes part in the cluster. It is ready once the replica may be
-// served: a new one when it is complete, any other after a bounded try to catch
-// up.
-func (n *Node) gossipPart(r *replica, m *membership) part {
-	return part{name: "membership", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
+// gossipComponent runs the gossip agent. It is ready once the replica may serve: a new replica
+// after its initial copy, any other after a time-limited attempt to catch up.
+func (n *Node) gossipComponent(r *replica, m *membership) component {
+	return component{name: "membership", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
 		failed := make(chan error, 1)
 		var seeds sync.WaitGroup
 		defer seeds.Wait()
@@ -176,37 +173,38 @@ func (n *Node) enterReplica(ctx context.Context, r *replica, m *membership) erro
 	}
 	if m.Complete {
 		if err := n.catchUp(ctx, r); err != nil && ctx.Err() == nil {
-			n.log.Warn("starting without all that the members have", "err", err)
+			n.log.Warn("could not catch up with the other members; starting anyway", "err", err)
 		}
 	} else {
 		if err := r.agent.Bootstrap(ctx); err != nil {
 			return fmt.Errorf("copy the cluster's state: %w", err)
 		}
-		if err := n.amend(m, func() { m.Complete = true }); err != nil {
+		if err := n.updateMembership(m, func() { m.Complete = true }); err != nil {
 			return err
 		}
 	}
 	if err := n.register(ctx, r, m); err != nil {
 		return err
 	}
-	if err := errors.Join(n.shareNames(ctx, r, m), n.keepClients(ctx, r, m)); err != nil {
+	if err := errors.Join(n.shareNames(ctx, r, m), n.updateFailover(ctx, r, m)); err != nil {
 		n.log.Warn("clients may not find all API servers", "err", err)
 	}
 	return nil
 }
 
-// catchUp waits until this node has what the members had. What was deleted while it was
-// away for long must not run here again, so it waits for members that cannot tell.
+// catchUp waits until this node has the other members' changes. Pods that were deleted during a
+// long absence must not start again, so it keeps waiting while the members are too old a version to
+// report such deletions.
 func (n *Node) catchUp(ctx context.Context, r *replica) error {
-	told := false
+	logged := false
 	for {
 		err := r.agent.CatchUp(ctx)
 		if !errors.Is(err, gossip.ErrForgotten) {
 			return err
 		}
-		if !told {
+		if !logged {
 			n.log.Warn("waiting for the other members to run this version: upgrade them, or run `moot reset` here and join again", "err", err)
-			told = true
+			logged = true
 		}
 		select {
 		case <-time.After(time.Second):
@@ -216,18 +214,18 @@ func (n *Node) catchUp(ctx context.Context, r *replica) error {
 	}
 }
 
-// etcdPart serves the etcd API over the store.
-func (n *Node) etcdPart(db *store.Store) (part, error) {
+// etcdComponent serves the etcd API over the store.
+func (n *Node) etcdComponent(db *store.Store) (component, error) {
 	cfg := etcd.DefaultConfig()
 	cfg.Socket, cfg.Store, cfg.Log, cfg.Name = n.cfg.EtcdSocket(), db, n.log, n.cfg.NodeName
 	server, err := etcd.New(cfg)
 	if err != nil {
-		return part{}, err
+		return component{}, err
 	}
-	return part{name: "etcd API", stopWithin: slowStop, run: untilReady(server.Run, server.Ready())}, nil
+	return component{name: "etcd API", stopWithin: slowStop, run: untilReady(server.Run, server.Ready())}, nil
 }
 
-// addresses reads the members' addresses; what is none is left out.
+// addresses parses host:port strings and skips invalid ones.
 func addresses(hosts []string) []netip.AddrPort {
 	var out []netip.AddrPort
 	for _, host := range hosts {

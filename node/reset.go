@@ -22,21 +22,21 @@ import (
 	"github.com/mootkube/moot/node/runtime"
 )
 
-// Reset removes a node from its machine, whether it can still start or not.
+// Reset removes a node from its machine, even if the node can no longer start.
 type Reset struct {
-	Config   Config // its directories and the cgroup of its pods
-	KeepData bool   // the data directory stays: state, keys, images and volumes
+	Config   Config // the node's directories and the cgroup of its pods
+	KeepData bool   // keep the data directory: state, keys, images and volumes
 }
 
-// resetPasses is how often what is left is listed and removed: to remove one
-// thing may uncover another, as a mount does.
+// resetPasses limits how often leftovers are listed and removed. Removing one item, such as a
+// mount, may uncover another.
 const resetPasses = 3
 
-// portFree is how long the port of a daemon that has ended may still be taken.
+// portFree is how long the port of a stopped daemon may stay in use.
 const portFree = 2 * time.Second
 
-// pluginDirectories are where any Kubernetes node has plugins: those of pod networks,
-// ours among them, and those of volumes, which upstream's controllers make a directory for.
+// pluginDirectories returns the standard Kubernetes directories for CNI plugins, including Moot's,
+// and for volume plugins, which upstream's controllers create.
 func pluginDirectories() []string {
 	network, containers := mootnet.DefaultConfig(), runtime.DefaultConfig()
 	dirs := append(network.Directories(), filepath.Dir(containers.CNIBinDir), containers.CNIBinDir)
@@ -46,33 +46,32 @@ func pluginDirectories() []string {
 	return dirs
 }
 
-// lookAtHost lists what is in the directories that the node will use.
-func (c *Config) lookAtHost() (reset.Directories, error) {
+// listHostDirectories lists the contents of the directories that the node will use.
+func (c *Config) listHostDirectories() (reset.Directories, error) {
 	kubelets := kubelet.DefaultConfig()
 	return reset.ListDirectories(slices.Concat([]string{c.DataDir, c.StateDir, kubelets.PodsDir()}, kubelets.Directories(), pluginDirectories())...)
 }
 
-// recordHost keeps what the machine is like before this start changes it; found
-// is what lookAtHost returned before the node's directories were made.
+// recordHost records the state of the machine before this start changes it. found is the result of
+// listHostDirectories from before the node's directories were created.
 func (c *Config) recordHost(found reset.Directories) error {
 	wanted := kubelet.Sysctls()
 	maps.Copy(wanted, host.Sysctls())
 	errs := []error{reset.RecordSysctls(filepath.Join(c.StateDir, sysctlsFile), wanted)}
 	for _, dir := range []string{c.StateDir, c.DataDir} {
-		if !isOwnDirectory(found[dir]) { // else what is there by now is the node's
+		if !isOwnDirectory(found[dir]) { // otherwise the node created the current contents
 			errs = append(errs, found.Record(filepath.Join(dir, directoriesFile)))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// before is what the directories of the machine held before the first start.
+// before returns the contents of the machine's directories before the first start.
 func (r *Reset) before() reset.Directories {
 	return reset.ReadDirectories(filepath.Join(r.Config.DataDir, directoriesFile))
 }
 
-// Remains lists what the node has on this machine, in the order in which it is
-// removed. It changes nothing.
+// Remains lists everything that the node has on this machine, in removal order. It changes nothing.
 func (r *Reset) Remains(ctx context.Context) ([]reset.Item, error) {
 	if err := r.check(); err != nil {
 		return nil, err
@@ -82,7 +81,7 @@ func (r *Reset) Remains(ctx context.Context) ([]reset.Item, error) {
 	return append(outside, r.directories()...), err
 }
 
-// check refuses what would take something from others.
+// check rejects a reset that could delete something of another node or program.
 func (r *Reset) check() error {
 	for _, dir := range []string{r.Config.DataDir, r.Config.StateDir} {
 		if !filepath.IsAbs(dir) {
@@ -93,27 +92,27 @@ func (r *Reset) check() error {
 		}
 	}
 	if other, runs := otherDaemon(r.Config.DataDir); runs {
-		return fmt.Errorf("a daemon runs with another data directory, %s (process %d); to remove that node, give --data-dir %[1]s, and its --state-dir if it has one", other.dataDir, other.pid)
+		return fmt.Errorf("a daemon runs with another data directory, %s (process %d); to remove that node, use --data-dir %[1]s, and its --state-dir if it has one", other.dataDir, other.pid)
 	}
 	return nil
 }
 
-// Run removes all that Remains lists. No daemon may run. What cannot be removed
-// is skipped and reported; the node's directories stay then, for they tell the
-// next try whose the rest is. say is told each step.
+// Run removes everything that Remains lists and calls say for each step. The daemon must be
+// stopped. Run skips and reports items that it cannot remove. It then keeps the node's directories,
+// because the next attempt needs them to identify the leftovers.
 func (r *Reset) Run(ctx context.Context, say func(string)) error {
 	if err := r.check(); err != nil {
 		return err
 	}
 	if exists(filepath.Join(r.Config.DataDir, lockFile)) {
-		unlock, err := lockDir(r.Config.DataDir) // nor may one start meanwhile
+		unlock, err := lockDir(r.Config.DataDir) // also keeps a daemon from starting meanwhile
 		if err != nil {
 			return err
 		}
 		defer unlock()
 	}
 	r.settle(ctx)
-	// Their network is needed to end them.
+	// Stop pods in an external runtime first, while their network still exists.
 	pods, err := r.external(ctx)
 	if err == nil {
 		err = removeItems(ctx, pods, say)
@@ -149,7 +148,7 @@ func removeItems(ctx context.Context, items []reset.Item, say func(string)) erro
 	return errors.Join(errs...)
 }
 
-// outside lists what is not in the node's directories.
+// outside lists the node's leftovers outside its own directories.
 func (r *Reset) outside(ctx context.Context) ([]reset.Item, error) {
 	containers, network := r.Config.containers(), mootnet.DefaultConfig()
 	pods, err := runtime.Remains(containers)
@@ -174,7 +173,7 @@ func (r *Reset) outside(ctx context.Context) ([]reset.Item, error) {
 		return nil, err
 	}
 	if len(pods)+len(connections)+len(settings) == 0 && !r.holdsNode() {
-		return nil, nil // what is in the usual places of Kubernetes is somebody else's
+		return nil, nil // anything in the standard Kubernetes paths belongs to someone else
 	}
 	shared, err := r.shared(containers)
 	if err != nil {
@@ -185,7 +184,7 @@ func (r *Reset) outside(ctx context.Context) ([]reset.Item, error) {
 		return nil, err
 	}
 	dirs := pluginDirectories()
-	if r.externalRuntime() != "" { // which watches the directory of pod networks, and may end without it
+	if r.externalRuntime() != "" { // it watches the CNI directory and may exit if that is removed
 		networks := filepath.Dir(network.CNIConfFile)
 		dirs = slices.DeleteFunc(dirs, func(dir string) bool { return strings.HasPrefix(networks, dir) })
 	}
@@ -193,28 +192,29 @@ func (r *Reset) outside(ctx context.Context) ([]reset.Item, error) {
 	return slices.Concat(pods, shared, mounts, connections, settings, made), nil
 }
 
-// externalRuntime is the socket of the runtime that the node uses or used, empty for the
-// daemon's own.
+// externalRuntime returns the socket of the external runtime that the node uses or used, or "" for
+// the embedded containerd.
 func (r *Reset) externalRuntime() string {
 	return cmp.Or(runtime.LinkedRuntime(r.Config.RuntimeSocket()), r.Config.externalRuntime())
 }
 
-// external lists what the node has in such a runtime.
+// external lists the node's leftovers in an external runtime.
 func (r *Reset) external(ctx context.Context) ([]reset.Item, error) {
 	socket, linked := r.externalRuntime(), runtime.LinkedRuntime(r.Config.RuntimeSocket()) != ""
-	if socket == "" || !r.holdsNode() || r.othersServe() {
-		return nil, nil // or another cluster's kubelet has taken the runtime over
+	if socket == "" || !r.holdsNode() || r.otherKubeletRuns() {
+		return nil, nil // nothing is ours, or another cluster's kubelet uses the runtime now
 	}
 	found, err := runtime.Describe(ctx, socket)
 	if linked && err != nil {
 		running, otherErr := runtime.OthersRunPods(r.Config.containers(), filepath.Join("/", r.Config.CgroupRoot, "kubepods"))
 		if !running && otherErr == nil {
-			return nil, nil // it is gone
+			return nil, nil // the runtime is gone
 		}
-		return nil, fmt.Errorf("the node's pods run on in a container runtime that does not answer: %w; start it, or reboot this machine", errors.Join(err, otherErr))
+		return nil, fmt.Errorf("the node's pods are still running in a container runtime that does not answer: %w; start it, or reboot this machine", errors.Join(err, otherErr))
 	}
 	if !linked {
-		// The node has not used it since the last boot: what runs is not the node's.
+		// The node has not used the runtime since the last boot, so running pods belong to someone
+		// else.
 		if err != nil {
 			return nil, nil
 		}
@@ -225,33 +225,33 @@ func (r *Reset) external(ctx context.Context) ([]reset.Item, error) {
 	return found.Remains(ctx)
 }
 
-// othersServe reports whether a kubelet runs that is not the node's.
-func (r *Reset) othersServe() bool {
+// otherKubeletRuns reports whether a kubelet other than this node's is running.
+func (r *Reset) otherKubeletRuns() bool {
 	kubelets := kubelet.DefaultConfig()
 	return DaemonPID(r.Config.DataDir) == 0 && kubelets.Serves()
 }
 
-// settle gives a daemon that has just ended time to free its port, or its kubelet would
-// be taken for another's.
+// settle waits for a daemon that just stopped to release its port. Otherwise its kubelet would look
+// like a foreign one.
 func (r *Reset) settle(ctx context.Context) {
-	for end := time.Now().Add(portFree); r.othersServe() && time.Now().Before(end) && pause(ctx, 50*time.Millisecond); {
+	for end := time.Now().Add(portFree); r.otherKubeletRuns() && time.Now().Before(end) && sleep(ctx, 50*time.Millisecond); {
 	}
 }
 
-// holdsNode reports whether something is left in the node's directories.
+// holdsNode reports whether the node's directories still contain any of its files.
 func (r *Reset) holdsNode() bool {
-	return reset.Holds(r.Config.DataDir, own(r.Config.DataDir)) || reset.Holds(r.Config.StateDir, own(r.Config.StateDir))
+	return reset.Holds(r.Config.DataDir, ownedIn(r.Config.DataDir)) || reset.Holds(r.Config.StateDir, ownedIn(r.Config.StateDir))
 }
 
-// shared lists what is in places that any Kubernetes node uses. It is none of
-// ours while another kubelet runs, or has pods here and is stopped.
+// shared lists leftovers in the paths that every Kubernetes node uses. It lists nothing if another
+// kubelet is running, or is stopped but still has pods.
 func (r *Reset) shared(containers runtime.Config) ([]reset.Item, error) {
 	cfg := kubelet.DefaultConfig()
 	cfg.CgroupRoot = r.Config.CgroupRoot
-	if r.othersServe() {
+	if r.otherKubeletRuns() {
 		return nil, nil
 	}
-	if runtime.LinkedRuntime(r.Config.RuntimeSocket()) == "" { // else all pods in it were the node's
+	if runtime.LinkedRuntime(r.Config.RuntimeSocket()) == "" { // otherwise all pods in the runtime were the node's
 		others, err := runtime.OthersRunPods(containers, filepath.Join("/", cfg.CgroupRoot, "kubepods"))
 		if err != nil || others {
 			return nil, err
@@ -267,7 +267,7 @@ func (r *Reset) shared(containers runtime.Config) ([]reset.Item, error) {
 	}
 	items = append(items, services...)
 	before, dirs := r.before(), cfg.Directories()
-	if _, wasThere := before[cfg.PodsDir()]; wasThere { // else it goes with the directory that it is in
+	if _, wasThere := before[cfg.PodsDir()]; wasThere { // otherwise it is removed with its parent
 		dirs = append([]string{cfg.PodsDir()}, dirs...)
 	}
 	for _, dir := range dirs {
@@ -290,29 +290,29 @@ func (r *Reset) shared(containers runtime.Config) ([]reset.Item, error) {
 	return items, nil
 }
 
-// mounts lists what is mounted in the node's directories. A user may have put a
-// disk below a volume; it stays there if the volume does.
+// mounts lists the mounts in the node's directories. A user may have mounted a disk below a volume;
+// that mount is kept if the volume is.
 func (r *Reset) mounts() ([]reset.Item, error) {
-	state, err := reset.Mounts(r.Config.StateDir, own(r.Config.StateDir))
+	state, err := reset.Mounts(r.Config.StateDir, ownedIn(r.Config.StateDir))
 	if err != nil {
 		return nil, err
 	}
-	ours := own(r.Config.DataDir)
+	ours := ownedIn(r.Config.DataDir)
 	if r.KeepData {
-		ours = func(name string) bool { return name == "containerd" && own(r.Config.DataDir)(name) }
+		ours = func(name string) bool { return name == "containerd" && ownedIn(r.Config.DataDir)(name) }
 	}
 	data, err := reset.Mounts(r.Config.DataDir, ours)
 	return append(state, data...), err
 }
 
-// directories lists the node's own.
+// directories lists the node's state and data directories.
 func (r *Reset) directories() []reset.Item {
 	var items []reset.Item
 	add := func(what, dir string) {
-		if ours := own(dir); reset.Holds(dir, ours) {
+		if ours := ownedIn(dir); reset.Holds(dir, ours) {
 			items = append(items, reset.Item{Name: what, Remove: func(context.Context) error {
-				// The marks last: what a failure leaves must be known as ours later.
-				if err := reset.RemoveTree(dir, func(name string) bool { return ours(name) && !isMark(name) }); err != nil {
+				// Remove the marker files last, so that a retry still recognizes the directory.
+				if err := reset.RemoveTree(dir, func(name string) bool { return ours(name) && !isMarkerFile(name) }); err != nil {
 					return err
 				}
 				return reset.RemoveTree(dir, ours)
@@ -331,18 +331,18 @@ func (r *Reset) directories() []reset.Item {
 		}
 		what += fmt.Sprintf(", and volumes with their data: %s", strings.Join(names, ", "))
 	}
-	if others := r.broughtIn(); len(others) > 0 {
-		what += fmt.Sprintf("; others' files in it stay: %s", strings.Join(others, ", "))
+	if others := r.foreignFiles(); len(others) > 0 {
+		what += fmt.Sprintf("; files that are not Moot's are kept: %s", strings.Join(others, ", "))
 	}
 	add(what, r.Config.DataDir)
 	return items
 }
 
-// broughtIn lists what others have put into the data directory since the node is
-// there, such as archives of images.
-func (r *Reset) broughtIn() []string {
+// foreignFiles lists the files that others added to the data directory after the first start, such
+// as image archives.
+func (r *Reset) foreignFiles() []string {
 	dir := r.Config.DataDir
-	entries, _ := os.ReadDir(dir) // gone: nothing is in it
+	entries, _ := os.ReadDir(dir) // a missing directory is empty
 	var names []string
 	for _, e := range entries {
 		if !isOwnFile(e.Name()) && !slices.Contains(r.before()[dir], e.Name()) {
@@ -352,8 +352,8 @@ func (r *Reset) broughtIn() []string {
 	return names
 }
 
-// clusterCIDRs are the networks that pods have had here, by whatever is left that
-// tells.
+// clusterCIDRs returns the pod networks that this node has used, as far as the remaining files
+// show.
 func (r *Reset) clusterCIDRs(plugin string) []netip.Prefix {
 	known := mootnet.ConfiguredClusters(plugin)
 	if m, err := r.Config.loadMembership(); err == nil && m != nil {
@@ -365,8 +365,8 @@ func (r *Reset) clusterCIDRs(plugin string) []netip.Prefix {
 	return known
 }
 
-// neededByOthers keeps forwarding on where another program routes by now: it found
-// it on, and did not have to ask for it.
+// neededByOthers reports whether a sysctl enables IP forwarding and another program now routes
+// packets. That program found forwarding enabled and relies on it, so reset leaves it on.
 func neededByOthers(path string) bool {
 	return (strings.HasSuffix(path, "/ip_forward") || strings.HasSuffix(path, "/forwarding")) && mootnet.OthersRoute()
 }

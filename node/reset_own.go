@@ -13,21 +13,19 @@ import (
 	"github.com/mootkube/moot/node/reset"
 )
 
-// lockFile is held by the process that works on a data directory.
+// lockFile is locked by the process that uses a data directory.
 const lockFile = "lock"
 
-// What the machine was like before the node changed it is kept in the node's
-// directories: a reboot clears the state directory, and the kernel's settings
-// with it.
+// These files record the state of the machine before the node changed it. The sysctls are in the
+// state directory, because a reboot clears both.
 const (
 	sysctlsFile     = "sysctls-before.json"
 	directoriesFile = "directories-before.json"
 )
 
-// ownFiles are the names of what a node makes in its data and its state directory.
-// There may be more in them, which stays: they can be given on the command line,
-// and users put archives of images into one. make accept-hosts finds a name that
-// is missing here.
+// ownFiles lists everything that a node creates in its data and state directories. Reset keeps all
+// other files: the directories are configurable, and users put image archives there. `make
+// accept-hosts` detects names that are missing here.
 var ownFiles = []string{
 	"bin", "containerd", directoriesFile, "dns", "kubeconfig", failover.File("kubeconfig"), "kubelet-starts", lockFile, "machine",
 	"membership.json", "node-ip", "pki", "store", "volumes",
@@ -35,40 +33,39 @@ var ownFiles = []string{
 	api.AuditPolicyFile, encryptionLog, primaryFile, primaryFile + atomicfile.Suffix, fenceDir, criProxyDir,
 }
 
-// marks are those of ownFiles that no other program has. One of them is there as
-// long as a directory is a node's.
-var marks = []string{directoriesFile, "membership.json", "moot.sock", "store.run", sysctlsFile}
+// markerFiles are the ownFiles that no other program creates. A directory that a node uses always
+// contains at least one.
+var markerFiles = []string{directoriesFile, "membership.json", "moot.sock", "store.run", sysctlsFile}
 
 func isOwnFile(name string) bool { return slices.Contains(ownFiles, name) }
 
-func isMark(name string) bool { return slices.Contains(marks, name) }
+func isMarkerFile(name string) bool { return slices.Contains(markerFiles, name) }
 
-// isOwnDirectory reports whether names are those in a directory that a node has
-// used.
-func isOwnDirectory(names []string) bool { return slices.ContainsFunc(names, isMark) }
+// isOwnDirectory reports whether a directory with these entries has been used by a node.
+func isOwnDirectory(names []string) bool { return slices.ContainsFunc(names, isMarkerFile) }
 
-// own tells by its name whether something in one of the node's directories is the
-// node's. In a directory that is not, whatever its files are called, nothing is.
-func own(dir string) func(name string) bool {
+// ownedIn returns a function that reports whether an entry of dir belongs to the node. If dir is
+// not a node's directory, no entry does, whatever its name.
+func ownedIn(dir string) func(name string) bool {
 	usual := DefaultConfig()
-	if !reset.Holds(dir, isMark) && dir != usual.DataDir && dir != usual.StateDir {
+	if !reset.Holds(dir, isMarkerFile) && dir != usual.DataDir && dir != usual.StateDir {
 		return func(string) bool { return false }
 	}
 	before := reset.ReadDirectories(filepath.Join(dir, directoriesFile))[dir]
 	return func(name string) bool { return isOwnFile(name) && !slices.Contains(before, name) }
 }
 
-// checkShared refuses a directory, such as / or somebody's home, that a node shares
-// with others and of which nobody kept what was there before: versions that did not
-// may have found a directory bin, for one.
+// checkShared rejects a directory that the node shares with others, such as / or a home directory,
+// if there is no record of its earlier contents. Older versions kept no record, and an entry such
+// as bin may have existed before them.
 func checkShared(dir string) error {
 	usual := DefaultConfig()
-	if dir == usual.DataDir || dir == usual.StateDir || !reset.Holds(dir, isMark) || exists(filepath.Join(dir, directoriesFile)) {
+	if dir == usual.DataDir || dir == usual.StateDir || !reset.Holds(dir, isMarkerFile) || exists(filepath.Join(dir, directoriesFile)) {
 		return nil
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return fmt.Errorf("look at what is in a directory of the node: %w", err)
+		return fmt.Errorf("list the node's directory: %w", err)
 	}
 	var ours, others []string
 	for _, e := range entries {
@@ -81,7 +78,7 @@ func checkShared(dir string) error {
 	if len(others) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s holds more than Moot's files (%s), and it is not known which of these were there before: %s; delete those that are Moot's and try again", dir, strings.Join(others, ", "), strings.Join(ours, ", "))
+	return fmt.Errorf("%s contains more than Moot's files (%s), and it is unknown which of these existed before Moot: %s; delete the ones that belong to Moot and try again", dir, strings.Join(others, ", "), strings.Join(ours, ", "))
 }
 
 func exists(path string) bool {

@@ -138,7 +138,7 @@ func TestResetTellsPodsApart(t *testing.T) {
 	mount(t, "tmpfs", "/var/lib/kubelet/pods/earlier/volumes", "tmpfs", 0)
 	writeFiles(t, earlier)
 	cfg := DefaultConfig()
-	found, err := cfg.lookAtHost()
+	found, err := cfg.listHostDirectories()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +169,7 @@ func TestResetRemovesTheNode(t *testing.T) {
 	}
 	writeFiles(t, theirs...)
 	cfg := DefaultConfig()
-	found, err := cfg.lookAtHost()
+	found, err := cfg.listHostDirectories()
 	if err != nil {
 		t.Fatal(err)
 	}

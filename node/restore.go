@@ -21,43 +21,43 @@ import (
 )
 
 const (
-	restoreBytes = 256 << 10 // of keys and values in one transaction, but for one that is larger alone
-	restoreKeys  = 128       // likewise
-	restoreTries = 20        // at a key that others keep writing
+	restoreBytes = 256 << 10 // per transaction, unless a single key and value are larger
+	restoreKeys  = 128       // per transaction
+	restoreTries = 20        // attempts for a key that others keep writing
 )
 
-// restoreReport counts what became of the keys of a backup.
+// restoreReport counts the outcomes for the keys of a backup.
 type restoreReport struct {
 	added, changed, same, skipped int
 	dry                           bool
 }
 
-func (r *restoreReport) note(v backup.Verdict) {
+func (r *restoreReport) count(v backup.Verdict) {
 	*map[backup.Verdict]*int{backup.Add: &r.added, backup.Change: &r.changed, backup.Same: &r.same, backup.Skip: &r.skipped}[v]++
 }
 
 func (r *restoreReport) String() string {
-	verb := "put back"
+	verb := "restored"
 	if r.dry {
-		verb = "would put back"
+		verb = "would restore"
 	}
-	return fmt.Sprintf("%s %d missing and %d different keys; %d are as they were; %d that tell of machines, are remade, were ending or are bound to others now were left alone",
+	return fmt.Sprintf("%s %d missing and %d different keys; %d unchanged; %d skipped (machine-specific, regenerated, terminating or now bound elsewhere)",
 		verb, r.added, r.changed, r.same, r.skipped)
 }
 
-// receiveBackup brings a backup into the living cluster, as new writes. It is
-// kept aside until it has proved whole.
+// receiveBackup applies an uploaded backup to the running cluster as new writes. It spools the
+// backup to a temporary file and verifies it first.
 func receiveBackup(r *http.Request, on *Controls, say func(string)) error {
 	spool, err := os.CreateTemp(on.SpoolDir, ".restore-")
 	if err != nil {
-		return fmt.Errorf("keep the backup aside: %w", err)
+		return fmt.Errorf("write the backup to a temporary file: %w", err)
 	}
 	defer spool.Close()                             //nolint:errcheck // it is a copy
-	if err := os.Remove(spool.Name()); err != nil { // it goes with its descriptor, however the daemon ends
-		return fmt.Errorf("keep the backup aside: %w", err)
+	if err := os.Remove(spool.Name()); err != nil { // the file disappears with its descriptor, even after a crash
+		return fmt.Errorf("write the backup to a temporary file: %w", err)
 	}
 	if _, err := io.Copy(spool, r.Body); err != nil {
-		return fmt.Errorf("keep the backup aside: %w", err)
+		return fmt.Errorf("write the backup to a temporary file: %w", err)
 	}
 	report := &restoreReport{dry: r.URL.Query().Get("dry-run") == "true"}
 	material, err := pki.Export(on.PKIDir)
@@ -65,49 +65,49 @@ func receiveBackup(r *http.Request, on *Controls, say func(string)) error {
 		return err
 	}
 	if err := mergeBackup(r.Context(), on.Store, material, spool, report, say); err != nil {
-		return fmt.Errorf("%w; until then: %s", err, report)
+		return fmt.Errorf("%w; progress so far: %s", err, report)
 	}
 	say(report.String())
 	return nil
 }
 
-// mergeStore is the replica, as far as a restore needs it.
+// mergeStore is the subset of the store that a restore needs.
 type mergeStore interface {
 	Range(ctx context.Context, req store.RangeRequest) (store.RangeResult, error)
 	Txn(ctx context.Context, t store.Txn) (store.TxnResult, error)
 }
 
-// mergeBackup puts what is missing or different, a key at a time and only if
-// nothing else wrote it meanwhile. Nothing is removed.
+// mergeBackup writes the keys that are missing or different, one at a time and with
+// compare-and-swap. It deletes nothing.
 func mergeBackup(ctx context.Context, s mergeStore, material pki.Material, file io.ReadSeeker, report *restoreReport, say func(string)) error {
-	others := map[string]string{} // identities of objects that were made anew, by those of then
-	err := eachKey(file, func(key, came []byte) error {
+	newUIDs := map[string]string{} // UID in the backup -> current UID, for recreated objects
+	err := eachKey(file, func(key, backedUp []byte) error {
 		have, err := s.Range(ctx, store.RangeRequest{Key: key})
 		if err != nil || len(have.KVs) == 0 {
 			return err
 		}
-		if then, now := backup.UID(came), backup.UID(have.KVs[0].Value); then != "" && now != "" && then != now {
-			others[then] = now
+		if then, now := backup.UID(backedUp), backup.UID(have.KVs[0].Value); then != "" && now != "" && then != now {
+			newUIDs[then] = now
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	told := time.Now()
-	return eachKey(file, func(key, came []byte) error {
-		if err := mergeKey(ctx, s, material, key, backup.WithOwners(came, others), report); err != nil {
+	lastReport := time.Now()
+	return eachKey(file, func(key, backedUp []byte) error {
+		if err := mergeKey(ctx, s, material, key, backup.WithOwners(backedUp, newUIDs), report); err != nil {
 			return err
 		}
-		if time.Since(told) > progressEvery {
-			told = time.Now()
+		if time.Since(lastReport) > progressEvery {
+			lastReport = time.Now()
 			say(report.String())
 		}
 		return nil
 	})
 }
 
-// eachKey calls do for every key of a backup that has proved whole.
+// eachKey verifies a backup and then calls do for each of its keys.
 func eachKey(file io.ReadSeeker, do func(key, value []byte) error) error {
 	in, err := verified(file)
 	if err != nil {
@@ -128,34 +128,34 @@ func eachKey(file io.ReadSeeker, do func(key, value []byte) error) error {
 	}
 }
 
-// hasStaleToken reports whether an object is a Secret whose token was signed with another key
-// than the cluster's.
+// hasStaleToken reports whether an object is a Secret whose token was not signed with the cluster's
+// key.
 func hasStaleToken(value []byte, material pki.Material) bool {
 	token := backup.Token(value)
 	return token != "" && !material.Issued(token)
 }
 
-func mergeKey(ctx context.Context, s mergeStore, material pki.Material, key, came []byte, report *restoreReport) error {
-	stale := hasStaleToken(came, material)
+func mergeKey(ctx context.Context, s mergeStore, material pki.Material, key, backedUp []byte, report *restoreReport) error {
+	stale := hasStaleToken(backedUp, material)
 	if stale {
-		came = backup.WithoutToken(came)
+		backedUp = backup.WithoutToken(backedUp)
 	}
 	for range restoreTries {
 		have, err := s.Range(ctx, store.RangeRequest{Key: key})
 		if err != nil {
 			return err
 		}
-		var held []byte
+		var current []byte
 		var mod int64
 		if len(have.KVs) == 1 {
-			held, mod = have.KVs[0].Value, have.KVs[0].ModRevision
+			current, mod = have.KVs[0].Value, have.KVs[0].ModRevision
 		}
-		value, verdict := backup.Place(string(key), came, held, string(uuid.NewUUID()))
-		if stale && held != nil {
-			verdict = backup.Skip // the token that is in use stays
+		value, verdict := backup.Place(string(key), backedUp, current, string(uuid.NewUUID()))
+		if stale && current != nil {
+			verdict = backup.Skip // keep the token that is in use
 		}
 		if report.dry || verdict == backup.Same || verdict == backup.Skip {
-			report.note(verdict)
+			report.count(verdict)
 			return nil
 		}
 		done, err := s.Txn(ctx, store.Txn{
@@ -166,14 +166,14 @@ func mergeKey(ctx context.Context, s mergeStore, material pki.Material, key, cam
 			return err
 		}
 		if done.Succeeded {
-			report.note(verdict)
+			report.count(verdict)
 			return nil
 		}
 	}
-	return errors.New("other writes keep coming between")
+	return errors.New("too many concurrent writes to this key")
 }
 
-// verified reads a backup to its end, and then returns it at its beginning.
+// verified verifies a whole backup and returns a reader at its start.
 func verified(file io.ReadSeeker) (*backup.Reader, error) {
 	for _, check := range []bool{true, false} {
 		if _, err := file.Seek(0, io.SeekStart); err != nil {
@@ -188,17 +188,17 @@ func verified(file io.ReadSeeker) (*backup.Reader, error) {
 	return backup.NewReader(file)
 }
 
-// Restored is what [RestoreBackup] did.
+// Restored is the result of [RestoreBackup].
 type Restored struct {
 	Summary backup.Summary
 	Keys    int
 }
 
-// RestoreBackup makes a new cluster in the empty data directory of cfg from a
-// backup: with its objects, its Kubernetes authorities and its service account
-// key, so that kubeconfigs and tokens stay good, but with a new identity among
-// members, so that what is left of the old cluster does not mix with it. With newKeys
-// no kubeconfig and no token of before is good. No daemon may be running.
+// RestoreBackup creates a new cluster from a backup, in the empty data directory of cfg. The
+// cluster keeps the objects, the Kubernetes CAs and the service account key, so kubeconfigs and
+// tokens stay valid. It gets new member keys, so survivors of the old cluster cannot mix with it.
+// With newKeys all keys are new, and old kubeconfigs and tokens stop working. The daemon must be
+// stopped.
 func RestoreBackup(ctx context.Context, cfg Config, path string, newKeys bool, say func(string)) (Restored, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -211,17 +211,17 @@ func RestoreBackup(ctx context.Context, cfg Config, path string, newKeys bool, s
 		return Restored{}, err
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o711); err != nil {
-		return Restored{}, fmt.Errorf("make directory: %w; run it with sudo, or choose another directory", err)
+		return Restored{}, fmt.Errorf("create directory: %w; run it with sudo, or choose another directory", err)
 	}
 	unlock, err := lockDir(cfg.DataDir)
 	if errors.Is(err, errInUse) {
-		return Restored{}, fmt.Errorf("%w; or bring the backup into the cluster that runs here, with --into-living", err)
+		return Restored{}, fmt.Errorf("%w; or restore into the running cluster with --into-living", err)
 	}
 	if err != nil {
 		return Restored{}, err
 	}
 	defer unlock()
-	if err := unused(cfg.DataDir); err != nil {
+	if err := checkUnused(cfg.DataDir); err != nil {
 		return Restored{}, err
 	}
 	in, err := verified(file)
@@ -229,7 +229,7 @@ func RestoreBackup(ctx context.Context, cfg Config, path string, newKeys bool, s
 		return Restored{}, err
 	}
 	defer in.Close()
-	material := in.Material.Settled() // no rotation goes on in the new cluster
+	material := in.Material.Settled() // the new cluster does not continue a rotation
 	if newKeys {
 		material, err = pki.NewMaterial(time.Now())
 	} else {
@@ -239,7 +239,7 @@ func RestoreBackup(ctx context.Context, cfg Config, path string, newKeys bool, s
 		return Restored{}, err
 	}
 	pkiDir := filepath.Join(cfg.DataDir, "pki")
-	if err := pki.BeginImport(pkiDir); err != nil { // from here on a start refuses the directory
+	if err := pki.BeginImport(pkiDir); err != nil { // from here on, the daemon refuses to start from this directory
 		return Restored{}, err
 	}
 	keys, err := fillStore(ctx, cfg, in, material, say)
@@ -253,17 +253,17 @@ func RestoreBackup(ctx context.Context, cfg Config, path string, newKeys bool, s
 	}); err != nil {
 		return Restored{}, err
 	}
-	if err := pki.Import(pkiDir, material); err != nil { // and from here on it does not
+	if err := pki.Import(pkiDir, material); err != nil { // now the daemon can start from it
 		return Restored{}, err
 	}
 	return Restored{Summary: summary, Keys: keys}, nil
 }
 
-// unused makes sure that a directory holds nothing of a node.
-func unused(dir string) error {
+// checkUnused returns an error if a directory contains a node's state.
+func checkUnused(dir string) error {
 	for _, name := range []string{"store", "pki", "membership.json"} {
 		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
-			return fmt.Errorf("restore into %s: it holds a node already; move it away first, or use --into-living to bring the backup into its running cluster", dir)
+			return fmt.Errorf("restore into %s: it holds a node already; move it away first, or use --into-living to restore into its running cluster", dir)
 		}
 	}
 	return nil
@@ -276,7 +276,7 @@ func fillStore(ctx context.Context, cfg Config, in *backup.Reader, material pki.
 		return 0, err
 	}
 	storeCfg := store.DefaultConfig(filepath.Join(cfg.DataDir, "store"))
-	storeCfg.MaxRequestBytes = crdt.MaxValueBytes // a merge may have made an object larger than a request may be
+	storeCfg.MaxRequestBytes = crdt.MaxValueBytes // a merged object can exceed the request limit
 	db, err := store.Open(storeCfg)
 	if err != nil {
 		return 0, err
@@ -299,7 +299,7 @@ func fillStore(ctx context.Context, cfg Config, in *backup.Reader, material pki.
 
 func copyKeys(ctx context.Context, db *store.Store, in *backup.Reader, material pki.Material, say func(string)) (int, error) {
 	var batch store.Txn
-	told, size, keys := time.Now(), 0, 0
+	lastReport, size, keys := time.Now(), 0, 0
 	flush := func() error {
 		if len(batch.Then) == 0 {
 			return nil
@@ -309,14 +309,14 @@ func copyKeys(ctx context.Context, db *store.Store, in *backup.Reader, material 
 		}
 		keys += len(batch.Then)
 		batch.Then, size = nil, 0
-		if time.Since(told) > progressEvery {
-			told = time.Now()
+		if time.Since(lastReport) > progressEvery {
+			lastReport = time.Now()
 			say(fmt.Sprintf("wrote %d keys", keys))
 		}
 		return nil
 	}
 	for {
-		key, came, err := in.Next()
+		key, backedUp, err := in.Next()
 		if errors.Is(err, io.EOF) {
 			err = flush()
 			return keys, err
@@ -324,9 +324,9 @@ func copyKeys(ctx context.Context, db *store.Store, in *backup.Reader, material 
 		if err != nil {
 			return keys, err
 		}
-		value, verdict := backup.Place(string(key), came, nil, string(uuid.NewUUID()))
+		value, verdict := backup.Place(string(key), backedUp, nil, string(uuid.NewUUID()))
 		if verdict == backup.Skip {
-			continue // of the old cluster's machines
+			continue // specific to the old cluster's machines
 		}
 		if hasStaleToken(value, material) {
 			value = backup.WithoutToken(value)

@@ -13,32 +13,32 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// roleLabel marks the nodes that run the control plane, which all do. Operators
-// select them by it.
+// roleLabel marks control-plane nodes, which in Moot are all nodes. Some operators select nodes by
+// it.
 const roleLabel = "node-role.kubernetes.io/control-plane"
 
-// roleRetry is the pause until the kubelet has registered the Node.
+// roleRetry is the delay between attempts until the kubelet has registered the Node.
 const roleRetry = time.Second
 
-// rolePart labels this node once in each run of the daemon. A kubelet may not
-// give itself a role.
-func (n *Node) rolePart(keys *pki.Bundle) (part, error) {
+// roleComponent labels this node once per daemon start. A kubelet is not allowed to set its own
+// role.
+func (n *Node) roleComponent(keys *pki.Bundle) (component, error) {
 	client, err := adminClient(keys)
 	if err != nil {
-		return part{}, err
+		return component{}, err
 	}
-	return part{name: "role", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
-		ready() // the node works without
-		for told := false; ; {
+	return component{name: "role", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+		ready() // the node works without the label
+		for logged := false; ; {
 			err := labelRole(ctx, client, n.cfg.NodeName)
 			if err == nil {
 				break
 			}
-			if !told && !apierrors.IsNotFound(err) { // else the kubelet has yet to register the Node
-				n.log.Warn("operators that look for the control plane do not find this node yet", "err", err)
-				told = true
+			if !logged && !apierrors.IsNotFound(err) { // not found: the kubelet has not registered the Node yet
+				n.log.Warn("could not set the control-plane label on this node; retrying", "err", err)
+				logged = true
 			}
-			if !pause(ctx, roleRetry) {
+			if !sleep(ctx, roleRetry) {
 				return nil
 			}
 		}
@@ -47,7 +47,7 @@ func (n *Node) rolePart(keys *pki.Bundle) (part, error) {
 	}}, nil
 }
 
-// labelRole gives the Node its role unless it has the label, whatever its value.
+// labelRole adds the role label to the Node, unless the Node has it with any value.
 func labelRole(ctx context.Context, client kubernetes.Interface, name string) error {
 	node, err := client.CoreV1().Nodes().Get(ctx, name, metav1.GetOptions{})
 	if err != nil {

@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	rotationLook = 2 * time.Second
-	maxAffected  = 200 // credentials that a rotation lists by name
+	rotationInterval = 2 * time.Second
+	maxAffected      = 200 // maximum number of credentials that a rotation lists by name
 )
 
-// rotation takes this node through rotations of the cluster's keys.
+// rotation creates the runner that takes this node through key rotations.
 func (n *Node) rotation(r *replica, m *membership, client kubernetes.Interface) (*rotation.Runner, error) {
 	machine, err := join.Machine(n.cfg.DataDir)
 	if err != nil {
@@ -42,18 +42,18 @@ func (n *Node) rotation(r *replica, m *membership, client kubernetes.Interface) 
 		},
 		Leads: func() bool { return leads(r.agent) },
 		Taken: func(ctx context.Context, stage rotation.Stage) error {
-			if err := n.takeKeys(r, m); err != nil || stage != rotation.StageIssue {
+			if err := n.reloadKeys(r, m); err != nil || stage != rotation.StageIssue {
 				return err
 			}
 			return n.renewEncryption(ctx, r, m)
 		},
 		Kubernetes: fullRotation{n: n, replica: r, client: client},
-		Now:        time.Now, Log: n.log, Every: rotationLook,
+		Now:        time.Now, Log: n.log, Every: rotationInterval,
 	})
 }
 
-func rotationPart(r *rotation.Runner) part {
-	return part{name: "key rotation", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+func rotationComponent(r *rotation.Runner) component {
+	return component{name: "key rotation", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		ready()
 		err := r.Run(ctx)
 		if errors.Is(err, rotation.ErrRestart) {
@@ -63,9 +63,9 @@ func rotationPart(r *rotation.Runner) part {
 	}}
 }
 
-// takeKeys puts keys to use that were written to the directory: certificates
-// are read at each handshake anyway.
-func (n *Node) takeKeys(r *replica, m *membership) error {
+// reloadKeys starts using the keys that a rotation wrote to disk. Certificates need no reload,
+// because each handshake reads them.
+func (n *Node) reloadKeys(r *replica, m *membership) error {
 	if _, err := n.issueKeys(m); err != nil {
 		return fmt.Errorf("issue certificates: %w", err)
 	}
@@ -76,7 +76,7 @@ func (n *Node) takeKeys(r *replica, m *membership) error {
 	return r.agent.SetKeys(keys)
 }
 
-// fullRotation is [rotation.Kubernetes].
+// fullRotation implements [rotation.Kubernetes].
 type fullRotation struct {
 	n       *Node
 	replica *replica
@@ -120,8 +120,8 @@ func (f fullRotation) Prepare(ctx context.Context) ([]string, error) {
 	return affected, nil
 }
 
-// checkAllCanRotate refuses members that would hold a full rotation up. One that is down may
-// be the lost machine itself, which would be given the new keys if it came back.
+// checkAllCanRotate returns an error for each member that would block a full rotation. A member
+// that is down may be the lost machine itself, which would receive the new keys if it came back.
 func checkAllCanRotate(registered []join.Registration, members []gossip.Member) error {
 	var errs []error
 	for _, r := range registered {
@@ -143,7 +143,7 @@ func (f fullRotation) tokenSecrets(ctx context.Context) ([]corev1.Secret, error)
 	return list.Items, nil
 }
 
-// RenewTokens removes the old tokens, and upstream's controller issues new ones.
+// RenewTokens removes the old tokens from Secrets. Upstream's controller then issues new ones.
 func (f fullRotation) RenewTokens(ctx context.Context) error {
 	keys, err := pki.Export(f.n.cfg.pkiDir())
 	if err != nil {
@@ -161,8 +161,8 @@ func (f fullRotation) RenewTokens(ctx context.Context) error {
 		_, err := f.client.CoreV1().Secrets(s.Namespace).Update(ctx, &s, metav1.UpdateOptions{})
 		switch {
 		case err == nil, apierrors.IsNotFound(err):
-		case apierrors.IsInvalid(err), apierrors.IsForbidden(err), apierrors.IsBadRequest(err): // must not keep the old keys valid
-			f.n.log.Warn("a Secret keeps a token that stops working: delete it and create it again", "namespace", s.Namespace, "name", s.Name, "err", err)
+		case apierrors.IsInvalid(err), apierrors.IsForbidden(err), apierrors.IsBadRequest(err): // one Secret must not block the rotation
+			f.n.log.Warn("could not renew the token in a Secret, so it will stop working: delete it and create it again", "namespace", s.Namespace, "name", s.Name, "err", err)
 		default:
 			return fmt.Errorf("renew the token in Secret %s/%s: %w", s.Namespace, s.Name, err)
 		}
@@ -170,7 +170,8 @@ func (f fullRotation) RenewTokens(ctx context.Context) error {
 	return nil
 }
 
-// DropAuthorities rewrites whom extension API servers trust: upstream only ever adds to that.
+// DropAuthorities removes the old CAs from the ConfigMap that extension API servers trust. Upstream
+// only ever adds to it.
 func (f fullRotation) DropAuthorities(ctx context.Context) error {
 	keys, err := pki.Export(f.n.cfg.pkiDir())
 	if err != nil {
@@ -184,7 +185,7 @@ func (f fullRotation) DropAuthorities(ctx context.Context) error {
 		_, err = maps.Update(ctx, trusted, metav1.UpdateOptions{})
 	}
 	if err != nil {
-		return fmt.Errorf("remove the old authorities from ConfigMap %s: %w", name, err)
+		return fmt.Errorf("remove the old CAs from ConfigMap %s: %w", name, err)
 	}
 	return nil
 }

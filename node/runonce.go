@@ -23,19 +23,20 @@ import (
 	"github.com/mootkube/moot/sched"
 )
 
-// parkWithin bounds how long a daemon that stops waits for the others to note that.
+// parkWithin limits how long a stopping daemon waits for the other members to record its stop.
 const parkWithin = 10 * time.Second
 
-// runOnce is this node's part in running workloads that must not run twice.
+// runOnce holds this node's state for workloads that must not run twice.
 type runOnce struct {
 	agent *primary.Agent
 	locks *once.Locks
-	// refused: the API has refused a write because this side was not primary. Controllers
-	// that were refused wait for up to 17 minutes before they try again.
+	// refused is set when the API rejected a write because this side was not primary. Controllers
+	// back off for up to 17 minutes after such errors.
 	refused atomic.Bool
 }
 
-// openRunOnce starts nothing. The replica's gossip agent has to exist before the result runs.
+// openRunOnce loads the state and starts nothing. The replica's gossip agent must exist before the
+// result runs.
 func (n *Node) openRunOnce(r *replica, self primary.Member, cluster string) (*runOnce, error) {
 	settings, file := &n.cfg.RunOnce, filepath.Join(n.cfg.DataDir, primaryFile)
 	state, err := loadPrimary(file)
@@ -79,9 +80,10 @@ func savePrimary(file string, state primary.State) error {
 	return atomicfile.Swap(file, data)
 }
 
-// primaryPart takes part in the primary component. It needs a complete replica.
-func (n *Node) primaryPart(r *replica) part {
-	return part{name: "primary component", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+// primaryComponent runs the agent of package primary, which decides which side of a partition is
+// primary. It needs a complete replica.
+func (n *Node) primaryComponent(r *replica) component {
+	return component{name: "primary component", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		var running sync.WaitGroup
 		defer running.Wait()
 		ctx, cancel := context.WithCancel(ctx)
@@ -112,17 +114,17 @@ func voters(list []join.Registration) (members []primary.Member, older []string)
 	return members, older
 }
 
-// fencePart keeps this node's pods that must not run twice under the fence.
-func (n *Node) fencePart(keys *pki.Bundle, o *runOnce) (part, *once.Pods, error) {
+// fenceComponent puts this node's pods that must not run twice under the control of the fence.
+func (n *Node) fenceComponent(keys *pki.Bundle, o *runOnce) (component, *once.Pods, error) {
 	client, err := adminClient(keys)
 	if err != nil {
-		return part{}, nil, err
+		return component{}, nil, err
 	}
 	pods, err := once.New(once.Config{Node: n.cfg.NodeName, Client: client, Locks: o.locks, Component: o.agent, Program: n.helperProgram(), Log: n.log})
 	if err != nil {
-		return part{}, nil, err
+		return component{}, nil, err
 	}
-	return part{name: "fence", stopWithin: quickStop, run: pods.Run}, pods, nil
+	return component{name: "fence", stopWithin: quickStop, run: pods.Run}, pods, nil
 }
 
 // confirm is [primary.Agent.Confirm] for the API server.
@@ -134,8 +136,8 @@ func (o *runOnce) confirm(ctx context.Context) error {
 	return err
 }
 
-// forTerm returns the primary component as a term of leadership sees it, nil while partition
-// policies are not enforced. Outdated reports that the controllers should start afresh.
+// forTerm returns the primary component for one leadership term, or nil while partition policies
+// are not enforced. outdated reports whether the controllers need a restart.
 func (o *runOnce) forTerm(changed <-chan struct{}) (c *sched.Component, outdated func() bool) {
 	o.refused.Store(false)
 	enforced := o.agent.Status().Enforced
@@ -151,8 +153,8 @@ func (o *runOnce) forTerm(changed <-chan struct{}) (c *sched.Component, outdated
 	}
 }
 
-// park has the others store that this node keeps its pods while the daemon is away, and disarms
-// the fence. If that fails, the fence stays armed.
+// park asks the other members to record that this node keeps its pods while the daemon is stopped,
+// and disarms the fence. If that fails, the fence stays armed.
 func (n *Node) park(ctx context.Context, o *runOnce) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), parkWithin)
 	defer cancel()

@@ -12,18 +12,18 @@ import (
 	"github.com/mootkube/moot/node/witness"
 )
 
-// A run lease has to outlast the election of a leader.
+// A run lease must last longer than a leader election.
 const (
 	defaultRunLease = 10 * time.Second
 	minRunLease     = 8 * time.Second
 	maxRunLease     = time.Hour
 )
 
-// Names in the node's directories.
+// File names in the node's directories.
 const (
-	primaryFile = "primary.json" // data: the record of the primary component
-	fenceDir    = "fence"        // state
-	criProxyDir = "cri"          // state: the kubelet's way to the container runtime
+	primaryFile = "primary.json" // data directory: the record of the primary component
+	fenceDir    = "fence"        // state directory
+	criProxyDir = "cri"          // state directory: the kubelet's proxy to the container runtime
 )
 
 // RunOnceConfig has the settings for workloads that must not run twice.
@@ -44,17 +44,17 @@ func (c *RunOnceConfig) tieBreaker() primary.TieBreaker {
 	return cmp.Or(c.TieBreaker, primary.TieLeader)
 }
 
-// witness returns nil if there is none.
+// witness returns a client for the witness, or nil if none is configured.
 func (c *RunOnceConfig) witness(cluster string) (primary.Witness, error) {
 	switch {
 	case c.Witness == "" && c.TieBreaker == primary.TieWitness:
 		return nil, errors.New("--tie-breaker witness needs --witness HOST: start moot witness on a third machine")
 	case c.Witness == "" && c.WitnessToken != "":
-		return nil, errors.New("a witness's token goes with --witness HOST")
+		return nil, errors.New("a witness token needs --witness HOST")
 	case c.Witness == "":
 		return nil, nil
 	case c.WitnessToken == "":
-		return nil, errors.New("--witness needs the token that moot witness prints: give it with --witness-token-file")
+		return nil, errors.New("--witness needs the token that moot witness prints: pass it with --witness-token-file")
 	}
 	client, err := witness.NewClient(c.Witness, c.WitnessToken, cluster)
 	if err != nil {
@@ -69,7 +69,7 @@ func (c *RunOnceConfig) validate() error {
 		err = errors.Join(err, fmt.Errorf("--run-lease %s: must be between %s and %s", c.Lease, minRunLease, maxRunLease))
 	}
 	if device := c.FenceReset.Device(); device != "" && !exists(device) {
-		err = errors.Join(err, fmt.Errorf("--fence-reset %s: there is no such device; load its driver, or without the hardware: modprobe softdog", device))
+		err = errors.Join(err, fmt.Errorf("--fence-reset %s: no such device; load its driver, or run modprobe softdog for a software watchdog", device))
 	}
 	return err
 }

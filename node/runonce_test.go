@@ -66,7 +66,7 @@ func TestRunOnceSettings(t *testing.T) {
 		{RunOnceConfig{Witness: "192.0.2.30", WitnessToken: token, TieBreaker: "node:n1"}, "tie-breaker node:n1"},
 		{RunOnceConfig{TieBreaker: primary.TieWitness}, "needs --witness"},
 		{RunOnceConfig{Witness: "192.0.2.30"}, "--witness-token-file"},
-		{RunOnceConfig{WitnessToken: token}, "goes with --witness"},
+		{RunOnceConfig{WitnessToken: token}, "token needs --witness"},
 		{RunOnceConfig{Witness: "https://192.0.2.30/", WitnessToken: token}, "HOST:PORT"},
 		{RunOnceConfig{Lease: time.Second}, "--run-lease 1s"},
 		{RunOnceConfig{FenceReset: "/dev/watchdog99"}, "no such device"},

@@ -11,8 +11,8 @@ import (
 	"github.com/mootkube/moot/sched"
 )
 
-// scalingOf returns what the leader does about the number of machines, or nil: there is no
-// provider, or the status cannot be read, as when ConfigMaps are encrypted.
+// scalingOf returns the leader's autoscaling status. It returns nil if there is no provider or the
+// status is unreadable, for example because ConfigMaps are encrypted.
 func scalingOf(ctx context.Context, db ControlStore) *sched.Scaling {
 	key := objectPrefix + "configmaps/" + metav1.NamespaceSystem + "/" + sched.ScalingConfigMap
 	found, err := db.Range(ctx, store.RangeRequest{Key: []byte(key)})

@@ -21,16 +21,16 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// apiHome and dnsHome are the Services that every node's daemon serves.
-func apiHome() types.NamespacedName {
+// apiService and dnsService name the node-local Services, which every daemon serves itself.
+func apiService() types.NamespacedName {
 	return types.NamespacedName{Namespace: metav1.NamespaceDefault, Name: "kubernetes"}
 }
 
-func dnsHome() types.NamespacedName { return dns.Service() }
+func dnsService() types.NamespacedName { return dns.Service() }
 
-// proxyPart serves Services, with the members' health as this node sees it. What serves
-// them is sent once.
-func (n *Node) proxyPart(keys *pki.Bundle, agent *gossip.Agent) (part, <-chan proxy.Serving, error) {
+// proxyComponent runs the Service proxy with this node's view of member health. The returned
+// channel receives the chosen implementation once.
+func (n *Node) proxyComponent(keys *pki.Bundle, agent *gossip.Agent) (component, <-chan proxy.Serving, error) {
 	cfg := proxy.DefaultConfig()
 	cfg.NodeName, cfg.NodeIPs, cfg.ClusterCIDRs = n.cfg.NodeName, n.cfg.nodeIPs(), n.cfg.ClusterCIDR.All()
 	cfg.Kubeconfig, cfg.Mode, cfg.Log = keys.Proxy, n.cfg.ServiceProxy, n.log
@@ -40,16 +40,16 @@ func (n *Node) proxyPart(keys *pki.Bundle, agent *gossip.Agent) (part, <-chan pr
 	for _, ip := range n.cfg.nodeIPs() {
 		api = append(api, netip.AddrPortFrom(ip, n.cfg.apiAddr().Port()))
 	}
-	cfg.Homes = []balance.Home{{Service: apiHome(), Own: api, Serving: true}, {Service: dnsHome()}}
-	cfg.Doubts = func() map[string]proxy.Doubt { return doubtsOf(agent.Members()) }
+	cfg.Homes = []balance.Home{{Service: apiService(), Own: api, Serving: true}, {Service: dnsService()}}
+	cfg.Doubts = func() map[string]proxy.Doubt { return unreachableMembers(agent.Members()) }
 	cfg.DeadAPIs = func() []netip.AddrPort { return deadAPIs(agent.Members()) }
 	p, err := proxy.New(cfg)
 	if err != nil {
-		return part{}, nil, err
+		return component{}, nil, err
 	}
 	n.services = p
 	serving := make(chan proxy.Serving, 1)
-	return part{name: "services", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+	return component{name: "services", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		changed, cancel := agent.Subscribe()
 		defer cancel()
 		return p.Run(ctx, changed, func(s proxy.Serving) {
@@ -60,11 +60,11 @@ func (n *Node) proxyPart(keys *pki.Bundle, agent *gossip.Agent) (part, <-chan pr
 	}}, serving, nil
 }
 
-// portsPart reserves the ports of this node that LoadBalancer Services want.
-func (n *Node) portsPart(keys *pki.Bundle) (part, error) {
+// portsComponent reserves this node's ports for LoadBalancer Services.
+func (n *Node) portsComponent(keys *pki.Bundle) (component, error) {
 	cfg := ports.Config{
 		Mode: n.cfg.loadBalancer(), NodeName: n.cfg.NodeName, NodeIPs: n.cfg.nodeIPs(), Log: n.log,
-		Kubeconfig: keys.Admin, // a kubelet may not read the Nodes of others
+		Kubeconfig: keys.Admin, // a kubelet may not read other Nodes
 	}
 	for _, number := range []int{n.cfg.APIPort, n.cfg.Port, kubeletPort, n.cfg.OverlayPort, n.cfg.EncryptionPort} {
 		for _, protocol := range []corev1.Protocol{corev1.ProtocolTCP, corev1.ProtocolUDP} {
@@ -73,26 +73,26 @@ func (n *Node) portsPart(keys *pki.Bundle) (part, error) {
 	}
 	holder, err := ports.New(cfg)
 	if err != nil {
-		return part{}, err
+		return component{}, err
 	}
-	return part{name: "ports of Services", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+	return component{name: "ports of Services", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		ready() // Services wait for it anyway
 		return holder.Run(ctx)
 	}}, nil
 }
 
-// announcePart announces addresses of this node's pool. It has to start once Services are
-// served here.
-func (n *Node) announcePart(keys *pki.Bundle, agent *gossip.Agent) (part, error) {
+// announceComponent announces the addresses of this node's LoadBalancer pool. It must start after
+// the Service proxy is ready.
+func (n *Node) announceComponent(keys *pki.Bundle, agent *gossip.Agent) (component, error) {
 	announcer, err := announce.New(announce.Config{
 		NodeName: n.cfg.NodeName, Pool: n.cfg.LoadBalancerPool, Kubeconfig: keys.Admin, Log: n.log,
 		Members: func() []announce.Member { return announcersOf(agent.Members()) },
 		Devices: func() ([]string, error) { return balance.Uplinks(mootnet.Links()) },
 	})
 	if err != nil {
-		return part{}, err
+		return component{}, err
 	}
-	return part{name: "addresses of Services", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+	return component{name: "addresses of Services", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		changed, cancel := agent.Subscribe()
 		defer cancel()
 		ready() // the other nodes announce them meanwhile
@@ -110,8 +110,9 @@ func announcersOf(members []gossip.Member) []announce.Member {
 	return out
 }
 
-// doubtsOf names the members whose pods are not to be counted on.
-func doubtsOf(members []gossip.Member) map[string]proxy.Doubt {
+// unreachableMembers returns the members that are suspect, dead or have left. Their pods should get
+// no traffic.
+func unreachableMembers(members []gossip.Member) map[string]proxy.Doubt {
 	out := map[string]proxy.Doubt{}
 	for _, m := range members {
 		switch {
@@ -125,7 +126,8 @@ func doubtsOf(members []gossip.Member) map[string]proxy.Doubt {
 	return out
 }
 
-// deadAPIs are the API servers of members that this daemon saw die, unless another has the address.
+// deadAPIs returns the API addresses of members that this daemon saw die, except addresses that a
+// live member uses.
 func deadAPIs(members []gossip.Member) []netip.AddrPort {
 	var out []netip.AddrPort
 	alive := apiServers(members)

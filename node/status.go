@@ -22,48 +22,48 @@ import (
 	"github.com/mootkube/moot/sched"
 )
 
-// Status is what a running node says of itself.
+// Status is the status of a running node, as `moot status` shows it.
 type Status struct {
-	Node     string        `json:"node"`
-	Address  string        `json:"address"`
-	Versions Versions      `json:"versions"`
-	Started  time.Time     `json:"started"`
-	Ready    bool          `json:"ready"`              // the node has become ready since this start; see its Node object for now
-	Reason   string        `json:"reason,omitempty"`   // why not, when it is not
-	Degraded []string      `json:"degraded,omitempty"` // what the node does without
-	Warnings []string      `json:"warnings,omitempty"` // what the administrator should look at
-	Parts    []PartStatus  `json:"parts"`
-	Store    StoreStatus   `json:"store"`
-	Services proxy.Serving `json:"services"` // what serves Services here
-	// Encryption is to whose pods packets are encrypted, nil if to none.
+	Node       string            `json:"node"`
+	Address    string            `json:"address"`
+	Versions   Versions          `json:"versions"`
+	Started    time.Time         `json:"started"`
+	Ready      bool              `json:"ready"`              // the node became ready after this start; its Node object has the current state
+	Reason     string            `json:"reason,omitempty"`   // why the node is not ready
+	Degraded   []string          `json:"degraded,omitempty"` // components that are not running, with reasons
+	Warnings   []string          `json:"warnings,omitempty"` // problems for the administrator
+	Components []ComponentStatus `json:"parts"`
+	Store      StoreStatus       `json:"store"`
+	Services   proxy.Serving     `json:"services"` // the Service proxy in use
+	// Encryption describes which nodes' traffic is encrypted. It is nil if none is.
 	Encryption *mootnet.Encrypted `json:"encryption,omitempty"`
 
-	// What this node knows of the cluster: leader, digest, members and more.
+	// This node's view of the cluster: leader, digest, members and more.
 	gossip.Status
 	Advice    string           `json:"advice,omitempty"`   // what to do when no other member is found
-	Conflicts int              `json:"conflicts"`          // listed by moot conflicts
-	Rotation  *rotation.Status `json:"rotation,omitempty"` // of the members' keys, while one is under way
+	Conflicts int              `json:"conflicts"`          // number that moot conflicts lists
+	Rotation  *rotation.Status `json:"rotation,omitempty"` // the key rotation in progress, if any
 
 	// RunOnce says which side this node is on, for workloads that must not run twice.
 	RunOnce *RunOnceStatus `json:"runOnce,omitempty"`
 
-	// Scaling is what the leader does about the number of machines, nil without a provider.
+	// Scaling is the autoscaling status. It is nil without a provider.
 	Scaling *Scaling `json:"scaling,omitempty"`
-	// Leading is what this node does as the leader, nil when another leads.
+	// Leading is the leader's report. It is nil unless this node is the leader.
 	Leading *sched.Report `json:"leading,omitempty"`
 }
 
 // MemberStatus is a member and the replication between it and this node.
 type MemberStatus = gossip.MemberStatus
 
-// Scaling is what the leader does about the number of machines.
+// Scaling is the leader's autoscaling status.
 type Scaling = sched.Scaling
 
 // RunOnceStatus says which side a node is on, and what that means for its pods.
 type RunOnceStatus = once.Status
 
-// PartStatus is one component of the daemon.
-type PartStatus struct {
+// ComponentStatus is the startup time of one component of the daemon.
+type ComponentStatus struct {
 	Name    string  `json:"name"`
 	Seconds float64 `json:"seconds"` // from its start until it was ready
 }
@@ -75,38 +75,37 @@ type StoreStatus struct {
 	Bytes             int64 `json:"bytes"` // on disk
 }
 
-// board is the status as the parts of the daemon write it.
+// board holds the status that components update and `moot status` reads.
 type board struct {
-	mu      sync.Mutex
-	status  Status
-	measure func(*Status) // fills in what changes by itself
-	started bool          // all parts have become ready, or the node goes on without them
+	mu         sync.Mutex
+	status     Status
+	fillStatus func(*Status) // fills in the fields that are computed on each read
+	started    bool          // startup is complete, possibly with degraded components
 }
 
-func (b *board) measureBy(measure func(*Status)) {
+func (b *board) setFillStatus(fillStatus func(*Status)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.measure = measure
+	b.fillStatus = fillStatus
 }
 
-// without says why the node does without one of its parts; it has it again when
-// why is empty.
-func (b *board) without(part, why string) {
+// setDegraded records why the node runs without a component. An empty why clears the entry.
+func (b *board) setDegraded(name, why string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.status.Degraded = slices.DeleteFunc(b.status.Degraded, func(d string) bool { return strings.HasPrefix(d, part+": ") })
+	b.status.Degraded = slices.DeleteFunc(b.status.Degraded, func(d string) bool { return strings.HasPrefix(d, name+": ") })
 	if why != "" {
-		b.status.Degraded = append(b.status.Degraded, part+": "+strings.ReplaceAll(why, "\n", "; "))
+		b.status.Degraded = append(b.status.Degraded, name+": "+strings.ReplaceAll(why, "\n", "; "))
 	}
-	b.judgeLocked()
+	b.updateReadyLocked()
 }
 
-// start says that the start is over, and returns what the node does without.
+// start marks startup as complete and returns the degraded components.
 func (b *board) start() (degraded []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.started = true
-	b.judgeLocked()
+	b.updateReadyLocked()
 	return slices.Clone(b.status.Degraded)
 }
 
@@ -116,7 +115,7 @@ func (b *board) hasStarted() bool {
 	return b.started
 }
 
-func (b *board) judgeLocked() {
+func (b *board) updateReadyLocked() {
 	if b.started {
 		b.status.Ready, b.status.Reason = len(b.status.Degraded) == 0, strings.Join(b.status.Degraded, "; ")
 	}
@@ -132,16 +131,16 @@ func (b *board) read() Status {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s := b.status
-	s.Parts = slices.Clone(s.Parts)
+	s.Components = slices.Clone(s.Components)
 	s.Degraded = slices.Clone(s.Degraded)
-	if b.measure != nil {
-		b.measure(&s)
+	if b.fillStatus != nil {
+		b.fillStatus(&s)
 	}
 	return s
 }
 
-// serveStatus answers GET /status, the routes of the control, and Go's profiles
-// below /debug/pprof/, on a unix socket only root can open, until ctx ends.
+// serveStatus serves GET /status, the control routes, and Go's profiles under /debug/pprof/ until
+// ctx ends. Only root can open the unix socket.
 func serveStatus(ctx context.Context, socket string, read func() Status, control *control, ready func()) error {
 	if err := os.Remove(socket); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove stale status socket: %w", err)
@@ -154,7 +153,7 @@ func serveStatus(ctx context.Context, socket string, read func() Status, control
 		return errors.Join(fmt.Errorf("protect status socket: %w", err), listener.Close())
 	}
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /status", answerStatus(read, control))
+	mux.HandleFunc("GET /status", statusHandler(read, control))
 	control.handle(mux)
 	mux.HandleFunc("GET /debug/pprof/", pprof.Index)
 	mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
@@ -169,10 +168,10 @@ func serveStatus(ctx context.Context, socket string, read func() Status, control
 	return nil
 }
 
-// ErrNotRunning says that no daemon answers on the status socket.
+// ErrNotRunning means that no daemon answers on the status socket.
 var ErrNotRunning = errors.New("no moot is running on this machine; start it with: sudo systemctl start moot, or in the foreground: sudo moot up")
 
-// FetchStatus asks the daemon behind socket how it is.
+// FetchStatus returns the status of the daemon that listens on socket.
 func FetchStatus(ctx context.Context, socket string) (Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -181,4 +180,10 @@ func FetchStatus(ctx context.Context, socket string) (Status, error) {
 		return Status{}, err
 	}
 	return s, nil
+}
+
+func (n *Node) statusComponent() component {
+	return component{name: "status", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+		return serveStatus(ctx, n.cfg.StatusSocket(), n.board.read, &n.control, ready)
+	}}
 }

@@ -14,16 +14,16 @@ func TestBoardIsReadyWithAllParts(t *testing.T) {
 			t.Errorf("%s: %s, want %s", when, got, want)
 		}
 	}
-	b.without("DNS", "port 53 is in use")
+	b.setDegraded("DNS", "port 53 is in use")
 	check("while it starts", `false "starting" ["DNS: port 53 is in use"]`)
-	b.without("DNS", "it still is")
+	b.setDegraded("DNS", "it still is")
 	if degraded := b.start(); len(degraded) != 1 {
 		t.Errorf("degraded %q", degraded)
 	}
 	check("started", `false "DNS: it still is" ["DNS: it still is"]`)
-	b.without("kubelet", "crash\nloop")
-	b.without("DNS", "")
+	b.setDegraded("kubelet", "crash\nloop")
+	b.setDegraded("DNS", "")
 	check("with DNS", `false "kubelet: crash; loop" ["kubelet: crash; loop"]`)
-	b.without("kubelet", "")
+	b.setDegraded("kubelet", "")
 	check("with all", `true "" []`)
 }

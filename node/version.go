@@ -5,7 +5,7 @@ import "runtime/debug"
 // Version is Moot's own version.
 const Version = "0.1.0-dev"
 
-// Versions tells what the program is made of.
+// Versions holds the versions of Moot and of the main modules linked into it.
 type Versions struct {
 	Moot       string `json:"moot"`
 	Kubernetes string `json:"kubernetes"`

@@ -13,17 +13,17 @@ import (
 	"github.com/mootkube/moot/node"
 )
 
-// newDocs is for packages/build.
+// newDocs returns the hidden command that packages/build uses.
 func newDocs() *cobra.Command {
 	return &cobra.Command{
 		Use:   "docs DIRECTORY",
-		Short: "Write the manual pages, and config.yaml with every setting as a comment",
-		Long: `Write the manual pages, and config.yaml with every setting as a comment, into a
-directory that exists. SOURCE_DATE_EPOCH sets the date in the manual pages.`,
+		Short: "Write the manual pages and an example config.yaml",
+		Long: `Write the manual pages and an example config.yaml with all settings into an
+existing directory. SOURCE_DATE_EPOCH sets the date in the manual pages.`,
 		Args:   cobra.ExactArgs(1),
 		Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			cmd.Root().DisableAutoGenTag = true // it has today's date
+			cmd.Root().DisableAutoGenTag = true // the tag contains today's date
 			header := doc.GenManHeader{Section: "1", Source: "Moot " + node.Version, Manual: "Moot"}
 			if err := doc.GenManTree(cmd.Root(), &header, args[0]); err != nil {
 				return fmt.Errorf("write manual pages: %w", err)

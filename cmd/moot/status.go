@@ -89,7 +89,7 @@ func printStatus(s node.Status) {
 			fmt.Printf("         connections of pods to other nodes' own addresses are not: set \"encryption: pods\" on %s, after an upgrade if needed\n", strings.Join(e.PlainHosts, ", "))
 		}
 	}
-	for _, p := range s.Parts {
+	for _, p := range s.Components {
 		fmt.Printf("part     %-22s ready after %.2fs\n", p.Name, p.Seconds)
 	}
 	printCluster(s)

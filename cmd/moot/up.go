@@ -20,21 +20,21 @@ func newUp() *cobra.Command {
 		Use:   "up",
 		Short: "Start a node in the foreground",
 		Long: `Start a node in the foreground: store, Kubernetes API, controllers, scheduler,
-containerd and kubelet in this one process. It prints a line as each part is
-ready, then READY. Ctrl-C or SIGTERM stops the daemon; pods run on, and the
+containerd and kubelet, all in one process. It prints a line as each component is
+ready, then READY. Ctrl-C or SIGTERM stops the daemon; pods keep running, and the
 next moot up takes them over.
 
-The first machine begins a cluster and prints the command that others join it
-with, but not into systemd's journal. A machine that is a member already needs no
-token, and looks for the other members at --join if it has lost them.
+The first machine creates a cluster and prints the command for others to join,
+unless its output goes to systemd's journal. An existing member needs no token.
+It uses --join to find the other members if it has lost contact with them.
 
-Every flag can also stand in ` + defaultConfigFile + ` by the same name
-without the dashes; the command line wins.`,
+Every flag can also be set in ` + defaultConfigFile + ` under the same name
+without the dashes; the command line takes precedence.`,
 		Example: `  sudo moot up
   sudo moot up --node-ip 192.0.2.10 --data-dir /srv/moot
-  echo moot1.… | sudo moot up --join 192.0.2.10:7443 --token-file -     # become a member
+  echo moot1.… | sudo moot up --join 192.0.2.10:7443 --token-file -     # join a cluster
   sudo moot up --join 192.0.2.10:7443 --token-file /etc/moot/token
-  sudo moot up --tls-san api.example.org                  # a name that leads to all nodes
+  sudo moot up --tls-san api.example.org                  # a name that resolves to all nodes
   sudo moot up --kubelet-arg max-pods=50 --apiserver-arg audit-log-path=/var/log/audit.log
 
   # ` + defaultConfigFile + `
@@ -49,7 +49,7 @@ without the dashes; the command line wins.`,
 				return err
 			}
 			opts.ShowToken = !inJournal(os.Stdout, os.Getenv("JOURNAL_STREAM"))
-			opts.Program = "/proc/self/exe" // main runs the helper, too
+			opts.Program = "/proc/self/exe" // this binary can also act as the helper
 			environment := os.Environ()
 			notifier, err := node.TakeNotifier()
 			if err != nil {
@@ -79,9 +79,9 @@ without the dashes; the command line wins.`,
 	return cmd
 }
 
-// inJournal says whether the output goes to systemd's journal, by what
-// systemd.exec(5) says of JOURNAL_STREAM: programs that a service starts inherit
-// it whatever their output is.
+// inJournal reports whether output goes to systemd's journal. It compares device and inode with
+// JOURNAL_STREAM, as systemd.exec(5) advises, because child processes inherit the variable even if
+// their output is redirected.
 func inJournal(output *os.File, stream string) bool {
 	info, err := output.Stat()
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// Where a member tells of Moot itself; see node/paths.go.
+// Where a member tells of Moot itself; see node/api_paths.go.
 const (
 	statusPath    = "/moot/status"
 	conflictsPath = "/moot/conflicts"

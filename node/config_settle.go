@@ -15,17 +15,16 @@ import (
 	"github.com/mootkube/moot/sched"
 )
 
-// Settle completes the settings and says all that is wrong with them, with the
-// arguments of upstream's components among them and the files that they name. A
-// node that starts and the check before it both call it: what it accepts does not
-// fail once the node has joined a cluster.
+// Settle completes the settings and returns all their errors, including errors in the arguments of
+// upstream components and in the files these name. Both `moot up` and `moot check` call it.
+// Settings that it accepts do not fail after the node has joined a cluster.
 //
-// It writes nothing. Upstream's loggers write to log afterwards, and the process
-// has the feature gates of the settings.
+// It writes no files. As side effects it redirects upstream's loggers to log and sets the process's
+// feature gates.
 func (c *Config) Settle(ctx context.Context, log *slog.Logger) error {
 	redirectUpstreamLogs(log)
 	errs := []error{c.Complete()}
-	settled := *c // the networks and the name of a member are the cluster's
+	settled := *c // a member uses the networks and name from its membership
 	m, err := c.loadMembership()
 	switch {
 	case err != nil:
@@ -37,14 +36,14 @@ func (c *Config) Settle(ctx context.Context, log *slog.Logger) error {
 			errs = append(errs, fmt.Errorf("--token: %w", err))
 		}
 	}
-	if settled.NodeIP.IsValid() && (m != nil || c.Join == "") { // else the cluster to join says what is needed
-		errs = append(errs, settled.findFamilies())
+	if settled.NodeIP.IsValid() && (m != nil || c.Join == "") { // a joining node learns the IP families from the cluster
+		errs = append(errs, settled.findMissingNodeIPs())
 	}
 	return errors.Join(append(errs, settled.Validate(), c.checkComponents(ctx))...)
 }
 
-// checkComponents asks the components about what is theirs. Addresses and names
-// are stand-ins, for the node's own may be what is wrong.
+// checkComponents lets each component validate its own arguments. It uses placeholder addresses and
+// names, because the real ones may be invalid.
 func (c *Config) checkComponents(ctx context.Context) error {
 	ip := netip.AddrFrom4([4]byte{192, 0, 2, 1})
 
@@ -58,9 +57,9 @@ func (c *Config) checkComponents(ctx context.Context) error {
 	agent.NodeName, agent.NodeIPs, agent.RuntimeSocket = "node", []netip.Addr{ip}, c.RuntimeSocket()
 	agent.CgroupRoot, agent.ExtraArgs = c.CgroupRoot, c.KubeletArgs
 
-	// The API server comes first: its arguments have the feature gates.
+	// Check the API server first: its arguments set the feature gates.
 	err := errors.Join(server.CheckArgs(ctx), term.CheckArgs(), agent.CheckArgs())
-	if filepath.IsAbs(c.DataDir) && filepath.IsAbs(c.StateDir) { // else Validate has said so
+	if filepath.IsAbs(c.DataDir) && filepath.IsAbs(c.StateDir) { // otherwise Validate reports the paths
 		containers := runtime.DefaultConfig()
 		containers.DataDir, containers.StateDir = c.DataDir, c.StateDir
 		err = errors.Join(err, containers.Validate())

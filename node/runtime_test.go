@@ -16,7 +16,7 @@ func TestCheckRuntime(t *testing.T) {
 	}{
 		"it does not run":                 {now: "unix://" + gone, want: "start the container runtime"},
 		"as before, it does not run":      {before: gone, now: gone, want: "start the container runtime"},
-		"back to the daemon's, unaskable": {before: gone, want: "not known whether pods still run"},
+		"back to the daemon's, unaskable": {before: gone, want: "cannot tell whether pods still run"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			cfg := DefaultConfig()

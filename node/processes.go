@@ -15,15 +15,14 @@ import (
 // lockHolder is a process that holds the lock of a data directory.
 type lockHolder struct {
 	pid     int
-	dataDir string      // by the path that the process has for it, in its own file tree
-	lock    os.FileInfo // which tells data directories apart, whatever their paths are
+	dataDir string      // path as the process sees it, in its own mount namespace
+	lock    os.FileInfo // identifies the data directory regardless of its path
 }
 
-// lockHolders lists the running daemons of this machine but for this process, those in
-// containers included. A process that has some other program's lock open is among
-// them.
+// lockHolders lists the other running daemons on this machine, including those in containers. It
+// also lists any process that has an unrelated file named "lock" open.
 func lockHolders() []lockHolder {
-	open, _ := filepath.Glob("/proc/[0-9]*/fd/*") // the pattern is good
+	open, _ := filepath.Glob("/proc/[0-9]*/fd/*") // the pattern is valid
 	var found []lockHolder
 	for _, fd := range open {
 		path, err := os.Readlink(fd)
@@ -41,8 +40,7 @@ func lockHolders() []lockHolder {
 	return found
 }
 
-// serves reports whether the daemon is the node of a cluster in the network that
-// this process is in.
+// serves reports whether the process is a cluster member's daemon in our network namespace.
 func (d lockHolder) serves() bool {
 	process := filepath.Join("/proc", strconv.Itoa(d.pid))
 	own, err := os.Readlink("/proc/self/ns/net")
@@ -57,7 +55,7 @@ func (d lockHolder) serves() bool {
 	return theirs.IsMember()
 }
 
-// DaemonPID is the process that works on a data directory, 0 when there is none.
+// DaemonPID returns the PID of the process that uses a data directory, or 0.
 func DaemonPID(dataDir string) int {
 	lock, err := os.Open(filepath.Join(dataDir, lockFile))
 	if err != nil {
@@ -79,7 +77,7 @@ func DaemonPID(dataDir string) int {
 	return 0
 }
 
-// listens reports whether a process has the TCP port.
+// listens reports whether a process listens on the TCP port.
 func listens(pid, port int) bool {
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		sockets, err := netlink.SocketDiagTCP(family)
@@ -96,15 +94,15 @@ func listens(pid, port int) bool {
 }
 
 func hasSocket(pid int, inode uint32) bool {
-	open, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid)) // the pattern is good
+	open, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid)) // the pattern is valid
 	return slices.ContainsFunc(open, func(fd string) bool {
 		what, err := os.Readlink(fd)
 		return err == nil && what == fmt.Sprintf("socket:[%d]", inode)
 	})
 }
 
-// otherDaemon is a daemon that works on another data directory than dataDir, and
-// shares the network with this process.
+// otherDaemon finds a daemon in our network namespace that uses a data directory other than
+// dataDir.
 func otherDaemon(dataDir string) (lockHolder, bool) {
 	own, err := os.Stat(filepath.Join(dataDir, lockFile))
 	for _, d := range lockHolders() {

@@ -263,7 +263,7 @@ func TestBackupGetsItsNameWithoutLinks(t *testing.T) {
 		if err := os.WriteFile(temp, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := giveName(temp, name, noLinks); text == "first" && err != nil || text == "second" && !errors.Is(err, fs.ErrExist) {
+		if err := publishFile(temp, name, noLinks); text == "first" && err != nil || text == "second" && !errors.Is(err, fs.ErrExist) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
@@ -421,7 +421,7 @@ func TestRestoreIntoLiving(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantContent(t, d.db, later)
-	if want := "would put back 2 missing and 1 different keys"; !strings.Contains(said, want) {
+	if want := "would restore 2 missing and 1 different keys"; !strings.Contains(said, want) {
 		t.Errorf("said %q, want %q", said, want)
 	}
 	if err := d.Restore(t.Context(), path, false, say); err != nil {
@@ -434,7 +434,7 @@ func TestRestoreIntoLiving(t *testing.T) {
 	}
 	want["/registry/pods/default/bare"] = bare
 	wantContent(t, d.db, want)
-	if want := "put back 2 missing and 1 different keys"; !strings.HasPrefix(said, want) || !strings.Contains(said, "2 that tell of machines") {
+	if want := "restored 2 missing and 1 different keys"; !strings.HasPrefix(said, want) || !strings.Contains(said, "2 skipped") {
 		t.Errorf("said %q, want %q", said, want)
 	}
 }
@@ -487,7 +487,7 @@ func TestBackupThatBreaks(t *testing.T) {
 	d.controls.Store = breaking{d.db}
 	d.control.open(d.controls)
 	path := filepath.Join(t.TempDir(), "backup")
-	if _, err := d.Backup(t.Context(), path, func(int64) {}); err == nil || !strings.Contains(err.Error(), "longer than history is kept") {
+	if _, err := d.Backup(t.Context(), path, func(int64) {}); err == nil || !strings.Contains(err.Error(), "longer than history is retained") {
 		t.Errorf("error %v", err)
 	}
 	if entries, err := os.ReadDir(filepath.Dir(path)); err != nil || len(entries) != 0 {

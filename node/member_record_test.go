@@ -119,7 +119,7 @@ func TestRemovedWhileItRan(t *testing.T) {
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
-	a.enters = false
+	a.newMember = false
 	a.enroll(t, join.Registration{Name: "n2", Number: 7, Machine: "x", Joined: time.Now()})
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
@@ -127,11 +127,11 @@ func TestRemovedWhileItRan(t *testing.T) {
 	if _, err := a.replica.registry.Remove(t.Context(), "n1"); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.register(t.Context(), a.replica, a.member); !isOut(err) {
+	if err := a.register(t.Context(), a.replica, a.member); !isRemoved(err) {
 		t.Errorf("after its removal: %v", err)
 	}
 	a.enroll(t, join.Registration{Name: "n1", Number: 7, Machine: "another", Joined: time.Now()})
-	if err := a.register(t.Context(), a.replica, a.member); !isOut(err) {
+	if err := a.register(t.Context(), a.replica, a.member); !isRemoved(err) {
 		t.Errorf("with its name given away: %v", err)
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/mootkube/moot/node/join"
 )
 
-// shareNames tells all members the DNS names that this node was given for the API.
+// shareNames publishes this node's DNS names for the API (--tls-san) to all members.
 func (n *Node) shareNames(ctx context.Context, r *replica, m *membership) error {
 	machine, err := join.Machine(n.cfg.DataDir)
 	if err != nil {
@@ -24,32 +24,32 @@ func (n *Node) shareNames(ctx context.Context, r *replica, m *membership) error 
 	return r.registry.ShareNames(ctx, join.Self{Name: m.Name, Machine: machine}, dnsNames(n.cfg.TLSSANs))
 }
 
-// keepClients keeps what clients need to go on with any other member when theirs is
-// gone: the names in the API's certificate, and where the API servers are.
-func (n *Node) keepClients(ctx context.Context, r *replica, m *membership) error {
-	return errors.Join(n.keepNames(ctx, r, m), n.keepServers(ctx, r))
+// updateFailover updates what clients need to fail over to another member: the names in the API
+// certificate and the list of API servers.
+func (n *Node) updateFailover(ctx context.Context, r *replica, m *membership) error {
+	return errors.Join(n.updateAPINames(ctx, r, m), n.saveAPIServers(ctx, r))
 }
 
-// keepNames takes the DNS names that any member was given into this node's
-// certificate, which the API server reads again by itself.
-func (n *Node) keepNames(ctx context.Context, r *replica, m *membership) error {
+// updateAPINames adds the DNS names of all members to this node's API certificate. The API server
+// reloads the certificate by itself.
+func (n *Node) updateAPINames(ctx context.Context, r *replica, m *membership) error {
 	names, err := r.registry.Names(ctx)
 	if err != nil || slices.Equal(names, m.APINames) {
 		return err
 	}
 	before := m.APINames
-	err = n.amend(m, func() { m.APINames = names })
+	err = n.updateMembership(m, func() { m.APINames = names })
 	if err == nil {
 		_, err = n.issueKeys(m)
 	}
-	if err != nil { // the next look is to try again
-		return errors.Join(fmt.Errorf("take names into the API's certificate: %w", err), n.amend(m, func() { m.APINames = before }))
+	if err != nil { // roll back, so that the next call tries again
+		return errors.Join(fmt.Errorf("add names to the API certificate: %w", err), n.updateMembership(m, func() { m.APINames = before }))
 	}
 	return nil
 }
 
-// dnsNames leaves addresses out. Those are of one machine each: the certificates of a
-// cluster whose machines come and go would collect them.
+// dnsNames filters out IP addresses. An address belongs to one machine, and sharing them would make
+// certificates grow as machines come and go.
 func dnsNames(sans []string) []string {
 	var names []string
 	for _, san := range sans {
@@ -60,9 +60,9 @@ func dnsNames(sans []string) []string {
 	return names
 }
 
-// keepServers writes down where the API servers are, for clients on this machine
-// while its daemon is down.
-func (n *Node) keepServers(ctx context.Context, r *replica) error {
+// saveAPIServers saves the addresses of all API servers, so that clients on this machine can reach
+// one while the local daemon is down.
+func (n *Node) saveAPIServers(ctx context.Context, r *replica) error {
 	members, err := r.registry.List(ctx)
 	if err != nil {
 		return err
@@ -75,24 +75,24 @@ func (n *Node) keepServers(ctx context.Context, r *replica) error {
 		return nil
 	}
 	if err := atomicfile.Write(file, data, 0o600); err != nil {
-		return fmt.Errorf("keep the addresses of API servers: %w", err)
+		return fmt.Errorf("save the addresses of API servers: %w", err)
 	}
 	return nil
 }
 
-// forgetServers comes after the last keepServers: kubectl on a machine that is out of
-// the cluster is not to work on it through the others.
-func (n *Node) forgetServers(end error) {
+// forgetAPIServers deletes the list of API servers if this node is no longer a member, so that its
+// kubectl cannot reach the cluster through other nodes. It must run after the last saveAPIServers.
+func (n *Node) forgetAPIServers(end error) {
 	if !NoLongerMember(end) {
 		return
 	}
 	if err := os.Remove(failover.File(n.cfg.KubeconfigPath())); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		n.log.Warn("kubectl on this machine still finds the cluster", "err", err)
+		n.log.Warn("could not delete the list of API servers; kubectl on this machine can still reach the cluster", "err", err)
 	}
 }
 
-// otherServers lists the API servers of the members but self, those of the living
-// first. A member that is joining has none yet.
+// otherServers lists the API servers of all other members, live members first. A member that is
+// still joining has none.
 func otherServers(members []join.Registration, self string, live []join.Live) []netip.AddrPort {
 	var first, last []netip.AddrPort
 	for _, m := range members {

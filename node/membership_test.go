@@ -30,14 +30,14 @@ func TestFirstNodeBeginsACluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if m.Number != firstNumber || !m.Complete || !n.founds {
-		t.Errorf("membership %+v, founds %v", m, n.founds)
+	if m.Number != firstNumber || !m.Complete || !n.newCluster {
+		t.Errorf("membership %+v, founds %v", m, n.newCluster)
 	}
 	// The next start knows it all again, with nothing given.
 	cfg.ClusterDomain = DefaultConfig().ClusterDomain
 	n = newTestNode(cfg)
-	if m, err = n.enterCluster(t.Context()); err != nil || n.founds {
-		t.Fatalf("second start: %v, founds %v", err, n.founds)
+	if m, err = n.enterCluster(t.Context()); err != nil || n.newCluster {
+		t.Fatalf("second start: %v, founds %v", err, n.newCluster)
 	}
 	if n.cfg.ClusterDomain != "shop.example" || m.ClusterDomain != "shop.example" {
 		t.Errorf("the cluster's domain became %s", n.cfg.ClusterDomain)
@@ -110,7 +110,7 @@ func TestOwnClusterIsNotGivenUpByJoining(t *testing.T) {
 		t.Fatal(err)
 	}
 	cfg.Join, cfg.Token = "192.0.2.1:7443", "x"
-	if _, err := newTestNode(cfg).enterCluster(t.Context()); err == nil || !strings.Contains(err.Error(), "cluster of its own") {
+	if _, err := newTestNode(cfg).enterCluster(t.Context()); err == nil || !strings.Contains(err.Error(), "already holds another cluster") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -14,53 +14,52 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// How long a machine keeps asking a member that does not answer to let it in,
-// and the pause between two tries.
+// How long a joining machine retries a member that does not answer, and the delay between attempts.
 const (
 	joinWithin = 5 * time.Minute
 	joinRetry  = 2 * time.Second
 )
 
-// ErrLeft means that this node left its cluster. It neither rejoins by itself nor
-// begins a cluster of its own with the old one's state.
-var ErrLeft = errors.New("this node has left its cluster and stays stopped; to use the machine again, run moot reset, then moot up, with --join to become a member")
+// ErrLeft means that this node left its cluster. It neither rejoins by itself nor starts a new
+// cluster from the old state.
+var ErrLeft = errors.New("this node has left its cluster and stays stopped; to use the machine again, run moot reset and then moot up (with --join to join a cluster)")
 
-// NoLongerMember reports whether a daemon ended because its node left its cluster
-// or was removed from it. Starting it again does not help.
-func NoLongerMember(err error) bool { return errors.Is(err, ErrLeft) || isOut(err) }
+// NoLongerMember reports whether err means that the node left its cluster or was removed.
+// Restarting the daemon does not help then.
+func NoLongerMember(err error) bool { return errors.Is(err, ErrLeft) || isRemoved(err) }
 
-// enterCluster makes this node a member: of the cluster it is in already, of
-// the one that it is told to join, or of a new one.
+// enterCluster loads this node's membership. If there is none, it joins the cluster at --join or
+// creates a new cluster.
 func (n *Node) enterCluster(ctx context.Context) (*membership, error) {
 	m, err := n.cfg.loadMembership()
 	switch {
 	case err != nil:
 		return nil, err
 	case m != nil && m.Left:
-		if m.Secret { // the daemon may have been killed before it was done
+		if m.Secret { // the daemon may have been killed before it deleted them
 			return nil, errors.Join(ErrLeft, n.cfg.deleteSecrets())
 		}
 		return nil, ErrLeft
 	case m == nil && n.cfg.Join == "":
 		if cluster, err := pki.ClusterID(n.cfg.pkiDir()); err != nil || cluster != "" {
-			return nil, errors.Join(err, fmt.Errorf("%s holds the keys of a cluster that this machine did not finish joining; start it with --join again, or remove the directory to begin a cluster of its own", n.cfg.DataDir))
+			return nil, errors.Join(err, fmt.Errorf("%s holds the keys of a cluster that this machine did not finish joining; start it with --join again, or remove the directory to create a new cluster", n.cfg.DataDir))
 		}
 		if _, err := os.Lstat(n.cfg.storeDir()); err == nil {
-			return nil, fmt.Errorf("%s holds the state of a cluster, but not what this machine was in it (%s); restore that file, or run moot reset to begin anew", n.cfg.DataDir, n.cfg.membershipFile())
+			return nil, fmt.Errorf("%s holds the state of a cluster, but the membership file is missing (%s); restore that file, or run moot reset to start over", n.cfg.DataDir, n.cfg.membershipFile())
 		}
-		if err := n.cfg.fitFamilies(); err != nil {
+		if err := n.cfg.completeNodeIPs(); err != nil {
 			return nil, err
 		}
 		m = n.cfg.newMembership(firstNumber)
-		m.Complete, n.founds, n.enters = true, true, true
+		m.Complete, n.newCluster, n.newMember = true, true, true
 		return m, n.cfg.saveMembership(m)
 	case m == nil:
 		if m, err = n.join(ctx); err != nil {
 			return nil, err
 		}
-		n.enters = true
+		n.newMember = true
 	case n.cfg.Join != "":
-		n.log.Info("this node is a member already, it looks for the others at --join, too", "name", m.Name, "join", n.cfg.Join)
+		n.log.Info("this node is a member already; it also looks for the other members at --join", "name", m.Name, "join", n.cfg.Join)
 	}
 	if err := n.cfg.adopt(m); err != nil {
 		return nil, err
@@ -71,7 +70,7 @@ func (n *Node) enterCluster(ctx context.Context) (*membership, error) {
 	if err := errors.Join(n.cfg.validateCIDRs()...); err != nil {
 		return nil, fmt.Errorf("use the cluster's networks: %w", err)
 	}
-	if err := n.cfg.fitFamilies(); err != nil {
+	if err := n.cfg.completeNodeIPs(); err != nil {
 		return nil, err
 	}
 	return m, nil
@@ -85,10 +84,10 @@ func (c *Config) newMembership(number crdt.NodeNumber) *membership {
 	}
 }
 
-// join asks a member to let this machine in and keeps what it grants.
+// join asks a member to admit this machine, and saves the keys and settings that it receives.
 func (n *Node) join(ctx context.Context) (*membership, error) {
 	if _, err := os.Stat(n.cfg.storeDir()); err == nil {
-		return nil, fmt.Errorf("--join %s: %s holds a cluster of its own; to give that up, remove it, or give another --data-dir", n.cfg.Join, n.cfg.DataDir)
+		return nil, fmt.Errorf("--join %s: %s already holds another cluster; remove the directory to discard that cluster, or use another --data-dir", n.cfg.Join, n.cfg.DataDir)
 	}
 	token, err := join.ParseToken(n.cfg.Token)
 	if err != nil {
@@ -98,7 +97,7 @@ func (n *Node) join(ctx context.Context) (*membership, error) {
 	if err != nil {
 		return nil, err
 	}
-	cluster, err := pki.ClusterID(n.cfg.pkiDir()) // of a join that was cut short, or a restore
+	cluster, err := pki.ClusterID(n.cfg.pkiDir()) // set after an interrupted join or a restore
 	if err != nil {
 		return nil, err
 	}
@@ -107,11 +106,11 @@ func (n *Node) join(ctx context.Context) (*membership, error) {
 		Kubernetes: api.Minor(), RunOnce: true,
 	}}
 	began := time.Now()
-	grant, err := n.ask(ctx, &dialer)
+	grant, err := n.requestJoin(ctx, &dialer)
 	if err != nil {
 		return nil, err
 	}
-	// What is the cluster's replaces what this node would have chosen.
+	// The cluster's settings replace this node's defaults.
 	given := n.cfg
 	n.cfg.ClusterCIDR, n.cfg.ServiceCIDR, n.cfg.ClusterDomain = grant.Settings.ClusterCIDR, grant.Settings.ServiceCIDR, grant.Settings.ClusterDomain
 	m := n.cfg.newMembership(grant.Number)
@@ -128,23 +127,23 @@ func (n *Node) join(ctx context.Context) (*membership, error) {
 	if err := n.cfg.saveMembership(m); err != nil {
 		return nil, err
 	}
-	n.partReady("admitted", time.Since(began))
+	n.componentReady("admitted", time.Since(began))
 	return m, nil
 }
 
-// ask repeats the question while nobody answers or can, for a bounded time:
-// machines that are set up together start together.
-func (n *Node) ask(ctx context.Context, dialer *join.Dialer) (*join.Grant, error) {
+// requestJoin sends the join request and retries temporary errors for joinWithin, because machines
+// that are provisioned together start at the same time.
+func (n *Node) requestJoin(ctx context.Context, dialer *join.Dialer) (*join.Grant, error) {
 	deadline := time.Now().Add(joinWithin)
-	for told := false; ; told = true {
+	for logged := false; ; logged = true {
 		grant, err := dialer.Do(ctx, n.cfg.Join)
 		if err == nil || !join.Temporary(err) || ctx.Err() != nil || time.Now().After(deadline) {
 			return grant, err
 		}
-		if !told {
+		if !logged {
 			n.progress(Progress{Name: "waiting to join", Notes: []string{err.Error(), "trying again for " + joinWithin.String()}})
 		}
-		if !pause(ctx, joinRetry) {
+		if !sleep(ctx, joinRetry) {
 			return nil, ctx.Err()
 		}
 	}

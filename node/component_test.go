@@ -22,8 +22,8 @@ func (j *journal) add(line string) {
 	j.lines = append(j.lines, line)
 }
 
-func (j *journal) part(name string) part {
-	return part{name: name, stopWithin: 10 * time.Second, run: func(ctx context.Context, ready func()) error {
+func (j *journal) component(name string) component {
+	return component{name: name, stopWithin: 10 * time.Second, run: func(ctx context.Context, ready func()) error {
 		j.add("start " + name)
 		ready()
 		<-ctx.Done()
@@ -40,7 +40,7 @@ func TestStackStartsInOrderAndStopsInTheOpposite(t *testing.T) {
 	var j journal
 	s := quietStack()
 	for _, name := range []string{"store", "api", "kubelet"} {
-		if err := s.start(t.Context(), j.part(name)); err != nil {
+		if err := s.start(t.Context(), j.component(name)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -53,7 +53,7 @@ func TestStackStartsInOrderAndStopsInTheOpposite(t *testing.T) {
 
 func TestStackReportsTheFirstFailure(t *testing.T) {
 	broken := errors.New("broken")
-	failing := part{name: "api", stopWithin: time.Second, run: func(context.Context, func()) error { return broken }}
+	failing := component{name: "api", stopWithin: time.Second, run: func(context.Context, func()) error { return broken }}
 
 	t.Run("before ready", func(t *testing.T) {
 		s := quietStack()
@@ -66,7 +66,7 @@ func TestStackReportsTheFirstFailure(t *testing.T) {
 		s := quietStack()
 		defer s.stop()
 		fail := make(chan struct{})
-		later := part{name: "api", stopWithin: time.Second, run: func(_ context.Context, ready func()) error {
+		later := component{name: "api", stopWithin: time.Second, run: func(_ context.Context, ready func()) error {
 			ready()
 			<-fail
 			return broken
@@ -82,7 +82,7 @@ func TestStackReportsTheFirstFailure(t *testing.T) {
 	t.Run("ended by itself", func(t *testing.T) {
 		s := quietStack()
 		defer s.stop()
-		quits := part{name: "api", stopWithin: time.Second, run: func(context.Context, func()) error { return nil }}
+		quits := component{name: "api", stopWithin: time.Second, run: func(context.Context, func()) error { return nil }}
 		if err := s.start(t.Context(), quits); err == nil {
 			t.Error("a part that ended by itself is no failure")
 		}
@@ -93,7 +93,7 @@ func TestStackStopsPartsThoughItsCallerIsGone(t *testing.T) {
 	var j journal
 	s := quietStack()
 	ctx, cancel := context.WithCancel(t.Context())
-	if err := s.start(ctx, j.part("store")); err != nil {
+	if err := s.start(ctx, j.component("store")); err != nil {
 		t.Fatal(err)
 	}
 	cancel()
@@ -115,7 +115,7 @@ func TestOrReady(t *testing.T) {
 		close(other)
 		s := quietStack()
 		defer s.stop()
-		waits := part{name: "DNS", stopWithin: 10 * time.Second, run: orReady(other, func(ctx context.Context, _ func()) error {
+		waits := component{name: "DNS", stopWithin: 10 * time.Second, run: orReady(other, func(ctx context.Context, _ func()) error {
 			<-ctx.Done()
 			return nil
 		})}
@@ -126,7 +126,7 @@ func TestOrReady(t *testing.T) {
 	t.Run("ended before either", func(t *testing.T) {
 		s := quietStack()
 		defer s.stop()
-		ends := part{name: "DNS", stopWithin: 10 * time.Second, run: orReady(make(chan struct{}), func(context.Context, func()) error { return nil })}
+		ends := component{name: "DNS", stopWithin: 10 * time.Second, run: orReady(make(chan struct{}), func(context.Context, func()) error { return nil })}
 		if err := s.start(t.Context(), ends); err == nil {
 			t.Error("a part that ended before it was ready counts as started")
 		}

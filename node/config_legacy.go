@@ -9,11 +9,10 @@ import (
 	"github.com/mootkube/moot/node/join"
 )
 
-// readAsJoined keeps a member what it is when its configuration file is read
-// otherwise than when it joined. Up to commit 5f36f06 values were what YAML sees in
-// them: a node called 007 joined as 7, one called on as true, and of a list of
-// networks only the last counted.
-func (c *Config) readAsJoined(m *membership) {
+// keepLegacyValues preserves the name and networks of a member that joined with an older version,
+// which parsed the configuration file differently. That version applied YAML's types, so the node
+// name 007 became 7 and on became true. It also used only the last entry of a list of networks.
+func (c *Config) keepLegacyValues(m *membership) {
 	var name any
 	digits := func(d *json.Decoder) *json.Decoder { d.UseNumber(); return d }
 	if yaml.Unmarshal([]byte(c.NodeName), &name, digits) == nil && fmt.Sprint(name) == m.Name {

@@ -15,15 +15,15 @@ import (
 	"github.com/mootkube/moot/sched"
 )
 
-// termRetry is the pause after a term that ended by a failure of its own.
+// termRetry is the delay after a term failed.
 const termRetry = time.Second
 
-// leadPart runs one term of leadership after the other, whenever the membership
-// says that this node leads, and for no longer.
-func (n *Node) leadPart(keys *pki.Bundle, exits *sched.Exits, r *replica, nodePorts utilnet.PortRange) (part, error) {
+// leaderComponent runs the controllers and the scheduler, one term after another, while this node
+// is the leader.
+func (n *Node) leaderComponent(keys *pki.Bundle, exits *sched.Exits, r *replica, nodePorts utilnet.PortRange) (component, error) {
 	agent := r.agent
 	cfg := n.termConfig(keys, exits, agent)
-	cfg.Remove = func(ctx context.Context, name string) error { // its machine is no more
+	cfg.Remove = func(ctx context.Context, name string) error { // called when the member's machine no longer exists
 		if err := agent.CheckDead(ctx, name); err != nil {
 			return err
 		}
@@ -31,14 +31,14 @@ func (n *Node) leadPart(keys *pki.Bundle, exits *sched.Exits, r *replica, nodePo
 	}
 	cfg.NodePorts = nodePorts
 	if err := cfg.CheckArgs(); err != nil {
-		return part{}, err
+		return component{}, err
 	}
 	pauses, err := sched.WatchPauses(cfg.MaxPause)
 	if err != nil {
-		return part{}, fmt.Errorf("watch for pauses: %w", err)
+		return component{}, fmt.Errorf("watch for pauses: %w", err)
 	}
 	cfg.Awake = pauses.Awake
-	return part{name: "controllers", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
+	return component{name: "controllers", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
 		ready() // most members never lead
 		watched := make(chan struct{})
 		go func() {
@@ -53,9 +53,9 @@ func (n *Node) leadPart(keys *pki.Bundle, exits *sched.Exits, r *replica, nodePo
 				return nil
 			}
 			cfg.Term++
-			if err := n.lead(ctx, r, cfg); err != nil {
-				n.log.Error("a term ended by itself, trying again", "term", cfg.Term, "err", err)
-				if !pause(ctx, termRetry) {
+			if err := n.runTerm(ctx, r, cfg); err != nil {
+				n.log.Error("leadership term failed; retrying", "term", cfg.Term, "err", err)
+				if !sleep(ctx, termRetry) {
 					return nil
 				}
 			}
@@ -63,9 +63,9 @@ func (n *Node) leadPart(keys *pki.Bundle, exits *sched.Exits, r *replica, nodePo
 	}}, nil
 }
 
-// lead is one term: it returns when this node does not lead any more, when the
-// controllers should start afresh, when ctx ends, or with the term's own failure.
-func (n *Node) lead(ctx context.Context, r *replica, cfg sched.Config) error {
+// runTerm runs one term. It returns when this node is no longer the leader, when the controllers
+// need a restart, when ctx ends, or when the term fails.
+func (n *Node) runTerm(ctx context.Context, r *replica, cfg sched.Config) error {
 	agent := r.agent
 	term, end := context.WithCancel(ctx)
 	defer end()
@@ -91,9 +91,9 @@ func (n *Node) lead(ctx context.Context, r *replica, cfg sched.Config) error {
 		}
 	}()
 	defer func() { end(); <-watched }()
-	// Who acts on what the others have overtaken would undo it.
+	// Catch up first: controllers that act on stale state would undo newer changes.
 	if err := agent.CatchUp(term); err != nil && term.Err() == nil {
-		n.log.Warn("leading without all that the members have", "err", err)
+		n.log.Warn("could not catch up with the other members; leading anyway", "err", err)
 	}
 	if term.Err() != nil {
 		return nil
@@ -104,7 +104,7 @@ func (n *Node) lead(ctx context.Context, r *replica, cfg sched.Config) error {
 	defer n.board.update(func(s *Status) { s.Leading = nil })
 	err := sched.Run(term, cfg)
 	if errors.Is(err, sched.ErrLeftBehind) {
-		n.log.Error("what a term left behind cannot write any more, but holds memory", "term", cfg.Term, "err", err)
+		n.log.Error("goroutines of an ended term are still running; they cannot write, but use memory", "term", cfg.Term, "err", err)
 		return nil
 	}
 	if term.Err() != nil {
@@ -118,7 +118,7 @@ func leads(agent *gossip.Agent) bool {
 	return ok && leader.Self
 }
 
-// awaitLeading blocks until this node leads; it returns false when ctx ended.
+// awaitLeading blocks until this node is the leader. It returns false if ctx ends.
 func awaitLeading(ctx context.Context, agent *gossip.Agent, changed <-chan struct{}) bool {
 	for !leads(agent) {
 		select {
@@ -146,7 +146,7 @@ func (n *Node) termConfig(keys *pki.Bundle, exits *sched.Exits, agent *gossip.Ag
 	return cfg
 }
 
-// healthOf gives the controllers the membership's view of the nodes.
+// healthOf converts the members' gossip state into node health for the controllers.
 func healthOf(members []gossip.Member) []sched.NodeHealth {
 	out := make([]sched.NodeHealth, 0, len(members))
 	for _, m := range members {
@@ -158,7 +158,7 @@ func healthOf(members []gossip.Member) []sched.NodeHealth {
 	return out
 }
 
-// apiServers are the addresses at which members answer now.
+// apiServers returns the API addresses of the members that are alive.
 func apiServers(members []gossip.Member) []netip.AddrPort {
 	var out []netip.AddrPort
 	for _, m := range members {

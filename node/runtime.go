@@ -11,8 +11,8 @@ import (
 	"github.com/mootkube/moot/node/runtime"
 )
 
-// externalRuntime is the socket of the container runtime that the node is told to
-// use, empty for containerd inside the daemon.
+// externalRuntime returns the socket of the configured external container runtime, or "" for the
+// embedded containerd.
 func (c *Config) externalRuntime() string {
 	if c.RuntimeEndpoint == "" {
 		return ""
@@ -32,21 +32,21 @@ func (c *Config) validateRuntime() error {
 	case !filepath.IsAbs(socket):
 		return fmt.Errorf("--container-runtime-endpoint %q: must be a unix socket, such as unix:///run/containerd/containerd.sock", c.RuntimeEndpoint)
 	case socket == c.RuntimeSocket():
-		return fmt.Errorf("--container-runtime-endpoint %s: this is the daemon's own; leave the setting out to use it", c.RuntimeEndpoint)
+		return fmt.Errorf("--container-runtime-endpoint %s: this is the daemon's own socket; omit the setting to use it", c.RuntimeEndpoint)
 	}
 	return nil
 }
 
-// containers is how the daemon's own containerd is found.
+// containers returns the paths of the embedded containerd.
 func (c *Config) containers() runtime.Config {
 	cfg := runtime.DefaultConfig()
 	cfg.DataDir, cfg.StateDir, cfg.Socket = c.DataDir, c.StateDir, c.RuntimeSocket()
 	return cfg
 }
 
-// checkRuntime looks at what runs containers.
+// checkRuntime is the host check for the container runtime.
 func checkRuntime(cfg Config) Finding {
-	ctx := context.Background() // each question has a time limit
+	ctx := context.Background() // each call has its own timeout
 	f := checkBinary("runc", "runc", Fail, "it starts containers")
 	if cfg.externalRuntime() != "" {
 		f = checkExternal(ctx, cfg)
@@ -62,7 +62,7 @@ func checkRuntime(cfg Config) Finding {
 func checkExternal(ctx context.Context, cfg Config) Finding {
 	f := Finding{Name: "runtime", Severity: Fail}
 	if cfg.validateRuntime() != nil {
-		f.Detail = "not looked at, since the setting is wrong"
+		f.Detail = "not checked because the setting is invalid"
 		return f
 	}
 	e, err := runtime.Describe(ctx, cfg.externalRuntime())
@@ -78,19 +78,19 @@ func checkExternal(ctx context.Context, cfg Config) Finding {
 		f.Hint = fmt.Sprintf("set conf_dir = %q in its configuration, and restart it", networks)
 	case e.NoLoopback:
 		f.Detail += " lacks the network plugin loopback in " + e.CNIBinDir
-		f.Hint = "install the package containernetworking-plugins; Debian's has it in /usr/lib/cni, which has to be bin_dir in the configuration of containerd"
+		f.Hint = "install the package containernetworking-plugins; Debian puts it in /usr/lib/cni, so set bin_dir to that in containerd's configuration"
 	case e.Outdated:
 		f.Severity = Warn
-		f.Hint = "it works; Kubernetes 1.38 will need a runtime that tells its cgroup driver, as containerd 2.0 does"
+		f.Hint = "it works, but Kubernetes 1.38 will need a runtime that reports its cgroup driver, as containerd 2.0 does"
 	default:
 		f.Severity = OK
 	}
 	return f
 }
 
-// checkRuntimeChange refuses another runtime than before while pods run in either.
-// Those in the one before would run on beside those that take their places, and the
-// kubelet would end those in the other, which somebody else started.
+// checkRuntimeChange rejects a change of runtime while pods run in the old or the new one. Pods in
+// the old runtime would keep running beside their replacements. The kubelet would kill the pods in
+// the new runtime, which someone else started.
 func checkRuntimeChange(ctx context.Context, cfg Config) (wrong, hint string) {
 	before, now := runtime.LinkedRuntime(cfg.RuntimeSocket()), cfg.externalRuntime()
 	if before == now {
@@ -106,23 +106,23 @@ func checkRuntimeChange(ctx context.Context, cfg Config) (wrong, hint string) {
 		hint = "reboot this machine, or run: systemctl stop moot && moot reset --keep-data && systemctl enable --now moot"
 		before = cmp.Or(before, "containerd inside the daemon")
 		if err != nil {
-			return fmt.Sprintf("it is not known whether pods still run in %s, which this node used: %v", before, err), hint
+			return fmt.Sprintf("cannot tell whether pods still run in %s, which this node used: %v", before, err), hint
 		}
 		return fmt.Sprintf("%d pods still run in %s, which this node used", pods, before), hint
 	}
 	if pods, err := running(now); pods > 0 || err != nil {
-		return fmt.Sprintf("%d pods that are not this node's run in %s, and would be ended", pods, now), "end all pods in it with crictl rmp -fa, or reboot this machine"
+		return fmt.Sprintf("%d pods that are not this node's run in %s, and would be killed", pods, now), "remove all its pods with crictl rmp -fa, or reboot this machine"
 	}
 	return "", ""
 }
 
-// externalPart has the node use a runtime that runs already.
-func (n *Node) externalPart(ctx context.Context, cfg runtime.Config) (part, error) {
+// externalRuntimeComponent prepares an external runtime, which is already running, for this node.
+func (n *Node) externalRuntimeComponent(ctx context.Context, cfg runtime.Config) (component, error) {
 	var err error
 	if n.external, err = runtime.Describe(ctx, n.cfg.externalRuntime()); err != nil {
-		return part{}, err
+		return component{}, err
 	}
-	return part{name: "container runtime", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+	return component{name: "container runtime", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		err := n.external.Prepare(ctx, cfg)
 		if err == nil && n.cfg.Network != mootnet.ModeNone {
 			network := mootnet.DefaultConfig()
@@ -138,4 +138,38 @@ func (n *Node) externalPart(ctx context.Context, cfg runtime.Config) (part, erro
 		<-ctx.Done()
 		return nil
 	}}, nil
+}
+
+func (n *Node) runtimeComponent(ctx context.Context) (component, error) {
+	cfg := runtime.DefaultConfig()
+	cfg.Log, cfg.Version = n.log, Version
+	cfg.DataDir, cfg.StateDir, cfg.Socket = n.cfg.DataDir, n.cfg.StateDir, n.cfg.RuntimeSocket()
+	cfg.RegistryDirs = []string{n.cfg.RegistryDir}
+	cfg.SystemdCgroup = n.systemdCgroup()
+	if !runtime.HasHelper() {
+		cfg.Helper = n.cfg.Program
+	}
+	if n.cfg.externalRuntime() != "" {
+		return n.externalRuntimeComponent(ctx, cfg)
+	}
+	if n.cfg.Network != mootnet.ModeNone {
+		cfg.CNIConfDir = n.cfg.cniConfDir()
+	}
+	containerd, err := runtime.New(cfg)
+	if err != nil {
+		return component{}, err
+	}
+	return component{name: "containerd", stopWithin: slowStop, run: untilReady(containerd.Run, containerd.Ready())}, nil
+}
+
+// helperProgram returns the path of the helper binary, which the runtime component installs.
+func (n *Node) helperProgram() string {
+	return filepath.Join(cmp.Or(n.external.CNIBinDir, runtime.DefaultConfig().CNIBinDir), "moot")
+}
+
+func (n *Node) systemdCgroup() bool {
+	if n.external.CgroupDriver != "" {
+		return n.external.CgroupDriver == "systemd"
+	}
+	return n.cfg.CgroupDriver == "systemd" || n.cfg.CgroupDriver == "auto" && runtime.SystemdCgroups()
 }

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Paths of the API that tell of Moot itself: what `moot status -o json` prints on the node,
-// and what `moot conflicts` lists there. RBAC grants them as nonResourceURLs.
+// Moot's own paths in the Kubernetes API. They serve the output of `moot status -o json` and `moot
+// conflicts` for the node that answers. RBAC grants access to them as nonResourceURLs.
 const (
 	StatusPath    = "/moot/status"
 	ConflictsPath = "/moot/conflicts"
@@ -16,30 +16,30 @@ const (
 
 func (n *Node) apiPaths() map[string]http.Handler {
 	return map[string]http.Handler{
-		StatusPath: answerStatus(n.board.read, &n.control),
-		ConflictsPath: answers(&n.control, func(r *http.Request, on *Controls) (any, error) {
+		StatusPath: statusHandler(n.board.read, &n.control),
+		ConflictsPath: jsonHandler(&n.control, func(r *http.Request, on *Controls) (any, error) {
 			list, err := conflictsOf(r.Context(), on)
 			list = slices.DeleteFunc(list, func(c Conflict) bool { return c.Observed })
 			for i := range list {
-				list[i].withhold()
+				list[i].redact()
 			}
 			return list, err
 		}),
 	}
 }
 
-func answerStatus(read func() Status, control *control) http.HandlerFunc {
+func statusHandler(read func() Status, control *control) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		s := read()
-		control.measure(r.Context(), &s)
+		control.fillStatus(r.Context(), &s)
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(s) // the client hung up: nobody to tell
+		_ = json.NewEncoder(w).Encode(s) // fails only if the client hung up
 	}
 }
 
-// withhold takes out the values of what the right to see conflicts does not open: Secrets,
-// and what Moot keeps for itself.
-func (c *Conflict) withhold() {
+// redact hides the values of Secrets and of Moot's internal keys. Permission to list conflicts must
+// not reveal them.
+func (c *Conflict) redact() {
 	if strings.HasPrefix(c.Key, "/registry/") && !strings.HasPrefix(c.Key, "/registry/secrets/") {
 		return
 	}

@@ -23,34 +23,34 @@ import (
 	"github.com/mootkube/moot/node/pki/rotation"
 )
 
-// Client asks the daemon on this machine.
+// Client talks to the daemon on this machine over its control socket.
 type Client struct {
 	Socket string // [Config.StatusSocket]
 }
 
-// stopWithin is more than the parts of a daemon take to stop together.
+// stopWithin is longer than all components of a daemon need to stop.
 const stopWithin = 2 * time.Minute
 
-// AwaitStop waits until no daemon works on the data directory any more.
+// AwaitStop waits until no daemon uses the data directory.
 func AwaitStop(ctx context.Context, dataDir string) error {
 	ctx, cancel := context.WithTimeout(ctx, stopWithin)
 	defer cancel()
 	for {
 		if _, err := os.Stat(dataDir); err != nil {
-			return nil // the daemon was told another one
+			return nil // the daemon uses another directory
 		}
 		unlock, err := lockDir(dataDir)
 		if err == nil {
 			unlock()
 			return nil
 		}
-		if !pause(ctx, 100*time.Millisecond) {
-			return fmt.Errorf("wait for the daemon to end: %w", err)
+		if !sleep(ctx, 100*time.Millisecond) {
+			return fmt.Errorf("wait for the daemon to stop: %w", err)
 		}
 	}
 }
 
-// CreateToken makes a join token.
+// CreateToken creates a join token.
 func (c Client) CreateToken(ctx context.Context, want NewToken) (CreatedToken, error) {
 	var made CreatedToken
 	if err := c.ask(ctx, http.MethodPost, "/tokens", want, &made); err != nil {
@@ -68,48 +68,48 @@ func (c Client) Tokens(ctx context.Context) ([]ListedToken, error) {
 	return list, c.ask(ctx, http.MethodGet, "/tokens", nil, &list)
 }
 
-// RevokeToken makes a join token useless.
+// RevokeToken revokes a join token.
 func (c Client) RevokeToken(ctx context.Context, id string) error {
 	return c.ask(ctx, http.MethodDelete, "/tokens/"+url.PathEscape(id), nil, nil)
 }
 
-// Conflicts lists what merges of concurrent changes did not keep. The values of
-// Secrets are left out unless asked for.
+// Conflicts lists the values that lost in merges of concurrent changes. The values of Secrets are
+// redacted unless secrets is true.
 func (c Client) Conflicts(ctx context.Context, secrets bool) ([]Conflict, error) {
 	var list []Conflict
 	err := c.ask(ctx, http.MethodGet, "/conflicts", nil, &list)
 	for i := range list {
 		if !secrets {
-			list[i].withhold()
+			list[i].redact()
 		}
 	}
 	return list, err
 }
 
-// RotateKeys begins a rotation of the members' keys.
+// RotateKeys starts a rotation of the members' keys.
 func (c Client) RotateKeys(ctx context.Context) (rotation.Status, error) {
 	var s rotation.Status
 	return s, c.ask(ctx, http.MethodPost, "/keys/rotation", nil, &s)
 }
 
-// RotateAllKeys begins a rotation of all keys, also those of Kubernetes.
+// RotateAllKeys starts a rotation of all keys, including those of Kubernetes.
 func (c Client) RotateAllKeys(ctx context.Context, grace time.Duration) (rotation.Status, error) {
 	var s rotation.Status
 	return s, c.ask(ctx, http.MethodPost, "/keys/full-rotation?grace="+url.QueryEscape(grace.String()), nil, &s)
 }
 
-// Rotation tells how far the last rotation is.
+// Rotation returns the progress of the last rotation.
 func (c Client) Rotation(ctx context.Context) (rotation.Status, error) {
 	var s rotation.Status
 	return s, c.ask(ctx, http.MethodGet, "/keys/rotation", nil, &s)
 }
 
-// Leave takes this node out of the cluster; the daemon ends after it.
+// Leave removes this node from the cluster. The daemon then exits.
 func (c Client) Leave(ctx context.Context, say func(string)) error {
 	return c.follow(ctx, http.MethodPost, "/leave", nil, say)
 }
 
-// Remove takes a member out of the cluster, a living one only with force.
+// Remove removes another member from the cluster. Removing a live member requires force.
 func (c Client) Remove(ctx context.Context, name string, force bool, say func(string)) error {
 	path := "/members/" + url.PathEscape(name)
 	if force {
@@ -118,7 +118,7 @@ func (c Client) Remove(ctx context.Context, name string, force bool, say func(st
 	return c.follow(ctx, http.MethodDelete, path, nil, say)
 }
 
-// Restore brings a backup into the living cluster, as new writes.
+// Restore applies a backup to the running cluster as new writes.
 func (c Client) Restore(ctx context.Context, path string, dry bool, say func(string)) error {
 	file, err := os.Open(path)
 	if err != nil {
@@ -132,8 +132,8 @@ func (c Client) Restore(ctx context.Context, path string, dry bool, say func(str
 	return c.follow(ctx, http.MethodPost, "/restore"+query, file, say)
 }
 
-// Backup writes a backup of the cluster to path, which must not exist, for the
-// owner alone. progress is told how many bytes were written.
+// Backup writes a backup of the cluster to path, which must not exist. Only the owner can read the
+// file. progress receives the number of bytes written so far.
 func (c Client) Backup(ctx context.Context, path string, progress func(int64)) (backup.Summary, error) {
 	if _, err := os.Lstat(path); err == nil {
 		return backup.Summary{}, fmt.Errorf("write %s: it exists already; choose another name", path)
@@ -145,7 +145,7 @@ func (c Client) Backup(ctx context.Context, path string, progress func(int64)) (
 	summary, err := c.fetchBackup(ctx, file, progress)
 	err = errors.Join(err, file.Close())
 	if err == nil {
-		if err = giveName(file.Name(), path, os.Link); errors.Is(err, fs.ErrExist) {
+		if err = publishFile(file.Name(), path, os.Link); errors.Is(err, fs.ErrExist) {
 			err = fmt.Errorf("write %s: it exists already; choose another name", path)
 		}
 	}
@@ -158,11 +158,11 @@ func (c Client) Backup(ctx context.Context, path string, progress func(int64)) (
 	return summary, err
 }
 
-// giveName makes a file known by another name unless something has it. It may
-// still have the old one then.
-func giveName(path, name string, link func(path, name string) error) error {
+// publishFile gives the file at path the new name, and fails if that name exists. The old path may
+// remain.
+func publishFile(path, name string, link func(path, name string) error) error {
 	err := link(path, name)
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EOPNOTSUPP) { // FAT has no links, for one
+	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EOPNOTSUPP) { // FAT, for example, has no hard links
 		err = unix.Renameat2(unix.AT_FDCWD, path, unix.AT_FDCWD, name, unix.RENAME_NOREPLACE)
 	}
 	if err != nil {
@@ -177,7 +177,7 @@ func (c Client) fetchBackup(ctx context.Context, file *os.File, progress func(in
 		return backup.Summary{}, err
 	}
 	defer resp.Body.Close() //nolint:errcheck // it has been read, or its error returned
-	_, err = io.Copy(file, &counted{in: resp.Body, tell: progress})
+	_, err = io.Copy(file, &countingReader{in: resp.Body, report: progress})
 	if cause := resp.Trailer.Get(backupTrailer); cause != "" {
 		return backup.Summary{}, fmt.Errorf("write backup: %s", cause)
 	}
@@ -187,28 +187,28 @@ func (c Client) fetchBackup(ctx context.Context, file *os.File, progress func(in
 	if err := file.Sync(); err != nil {
 		return backup.Summary{}, fmt.Errorf("write backup: %w", err)
 	}
-	// What is on disk is read back: a backup that cannot be read is none.
+	// Read the file back to verify it.
 	if _, err := file.Seek(0, io.SeekStart); err != nil {
 		return backup.Summary{}, fmt.Errorf("check backup: %w", err)
 	}
 	return backup.Verify(file)
 }
 
-// counted tells how many bytes went by.
-type counted struct {
-	in   io.Reader
-	tell func(int64)
-	n    int64
+// countingReader reports how many bytes have been read.
+type countingReader struct {
+	in     io.Reader
+	report func(int64)
+	n      int64
 }
 
-func (c *counted) Read(p []byte) (int, error) {
+func (c *countingReader) Read(p []byte) (int, error) {
 	n, err := c.in.Read(p)
 	c.n += int64(n)
-	c.tell(c.n)
+	c.report(c.n)
 	return n, err
 }
 
-// ask sends one request and reads the answer into out, unless that is nil.
+// ask sends one request and decodes the response into out, unless out is nil.
 func (c Client) ask(ctx context.Context, method, path string, body, out any) error {
 	var in io.Reader
 	if body != nil {
@@ -227,12 +227,12 @@ func (c Client) ask(ctx context.Context, method, path string, body, out any) err
 		return nil
 	}
 	if err := json.NewDecoder(resp.Body).Decode(out); err != nil {
-		return fmt.Errorf("read the daemon's answer: %w", err)
+		return fmt.Errorf("read the daemon's response: %w", err)
 	}
 	return nil
 }
 
-// follow sends one request and passes on its steps until it is done.
+// follow sends one request and calls say for each progress step until the request is done.
 func (c Client) follow(ctx context.Context, method, path string, body io.Reader, say func(string)) error {
 	resp, err := c.do(ctx, method, path, body)
 	if err != nil {
@@ -244,7 +244,7 @@ func (c Client) follow(ctx context.Context, method, path string, body io.Reader,
 		var s step
 		switch err := steps.Decode(&s); {
 		case err != nil:
-			return fmt.Errorf("the daemon ended before it was done: %w", err)
+			return fmt.Errorf("the daemon stopped before it finished: %w", err)
 		case s.Error != "":
 			return errors.New(s.Error)
 		case s.Done:
@@ -254,7 +254,7 @@ func (c Client) follow(ctx context.Context, method, path string, body io.Reader,
 	}
 }
 
-// do returns an answer that is a success.
+// do sends one request. It turns any status other than 200 into an error.
 func (c Client) do(ctx context.Context, method, path string, body io.Reader) (*http.Response, error) {
 	client := &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -264,16 +264,16 @@ func (c Client) do(ctx context.Context, method, path string, body io.Reader) (*h
 	}}
 	req, err := http.NewRequestWithContext(ctx, method, "http://moot"+path, body)
 	if err != nil {
-		return nil, fmt.Errorf("ask the daemon: %w", err)
+		return nil, fmt.Errorf("contact the daemon: %w", err)
 	}
 	resp, err := client.Do(req)
 	switch {
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
 		return nil, ErrNotRunning
 	case errors.Is(err, fs.ErrPermission):
-		return nil, errors.New("not allowed to ask the daemon; run it with sudo")
+		return nil, errors.New("no permission to contact the daemon; run it with sudo")
 	case err != nil:
-		return nil, fmt.Errorf("ask the daemon: %w", err)
+		return nil, fmt.Errorf("contact the daemon: %w", err)
 	case resp.StatusCode == http.StatusOK:
 		return resp, nil
 	}
@@ -286,5 +286,5 @@ func (c Client) do(ctx context.Context, method, path string, body io.Reader) (*h
 	if resp.StatusCode == http.StatusNotFound {
 		return nil, errors.New("the daemon does not know this request; if it runs an older version than this command, restart it")
 	}
-	return nil, fmt.Errorf("ask the daemon: %s: %s", resp.Status, bytes.TrimSpace(text))
+	return nil, fmt.Errorf("request to the daemon failed: %s: %s", resp.Status, bytes.TrimSpace(text))
 }

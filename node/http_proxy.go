@@ -10,16 +10,15 @@ import (
 	"strings"
 )
 
-// bypassProxy keeps what the daemon sends within the cluster away from a proxy that
-// its environment names, which could not reach it. Requests to the world outside, as
-// for images, go through the proxy still. It changes the process's environment, and
-// comes before the first request.
+// bypassProxy extends NO_PROXY so that requests within the cluster avoid an HTTP proxy, which could
+// not reach their targets. External requests, such as image pulls, still use the proxy. It changes
+// the process's environment and must run before the first request.
 func (c *Config) bypassProxy() error {
 	set := func(name string) bool { return os.Getenv(name) != "" || os.Getenv(strings.ToLower(name)) != "" }
 	if !slices.ContainsFunc([]string{"HTTPS_PROXY", "HTTP_PROXY"}, set) {
 		return nil
 	}
-	const noProxy = "NO_PROXY" // comes before the variable in small letters
+	const noProxy = "NO_PROXY" // takes precedence over no_proxy
 	list := []string{".svc", "." + c.ClusterDomain}
 	for _, ip := range c.nodeIPs() {
 		list = append(list, ip.String())
@@ -31,15 +30,15 @@ func (c *Config) bypassProxy() error {
 		list = append([]string{given}, list...)
 	}
 	if err := os.Setenv(noProxy, strings.Join(list, ",")); err != nil {
-		return fmt.Errorf("keep requests to the cluster off the proxy: %w", err)
+		return fmt.Errorf("exclude the cluster's networks from the proxy: %w", err)
 	}
-	// net/http reads the environment once, at the first request: now.
+	// net/http reads the environment once, at the first request. Make it read now.
 	_, _ = http.ProxyFromEnvironment(&http.Request{URL: &url.URL{}})
-	// Clients of client-go, the API server's to kubelets, pods and Services among
-	// them, look for networks in it again when they are made. Members may have any
-	// address, and new ones come: these clients use the proxy for names alone.
+	// client-go reads the networks in NO_PROXY again for each new client, including the API
+	// server's clients for kubelets, pods and Services. Members can have any address, so these
+	// clients use the proxy only for host names.
 	if err := os.Setenv(noProxy, strings.Join(append(list, "0.0.0.0/0", "::/0"), ",")); err != nil {
-		return fmt.Errorf("keep requests to members off the proxy: %w", err)
+		return fmt.Errorf("exclude the members' addresses from the proxy: %w", err)
 	}
 	return nil
 }

@@ -16,20 +16,18 @@ import (
 	"github.com/mootkube/moot/node/pki/rotation"
 )
 
-// Cluster is what the control socket asks of the running daemon beside the
-// store: what touches other members.
+// Cluster holds the operations of the control socket that change the membership.
 type Cluster interface {
-	// Leave hands over and takes this node out of the cluster: the membership,
-	// the register and its Node object. say is told each step. The daemon ends
-	// after it, and does not start again from its data directory.
+	// Leave hands over this node's work and removes it from the cluster: from gossip, from the
+	// member list, and its Node object. It calls say for each step. The daemon then exits and does
+	// not start again from this data directory.
 	Leave(ctx context.Context, say func(string)) error
-	// Remove takes another member out likewise, and locks its machine out. It refuses a
-	// living one unless force is set.
+	// Remove removes another member in the same way and locks its machine out. It rejects a live
+	// member unless force is set.
 	Remove(ctx context.Context, name string, force bool, say func(string)) error
 }
 
-// ControlStore is the replica, as far as the control socket needs it.
-// [store.Store] is one.
+// ControlStore is the subset of [store.Store] that the control socket needs.
 type ControlStore interface {
 	Range(ctx context.Context, req store.RangeRequest) (store.RangeResult, error)
 	Txn(ctx context.Context, t store.Txn) (store.TxnResult, error)
@@ -37,30 +35,30 @@ type ControlStore interface {
 	Conflicts(ctx context.Context) ([]crdt.Conflict, error)
 }
 
-// Controls are the parts of a running daemon that the control socket works on.
+// Controls holds everything in a running daemon that the control socket's handlers use.
 type Controls struct {
 	Cluster  Cluster
 	Store    ControlStore
 	Tokens   *join.Tokens
 	Rotation *rotation.Runner
-	Pin      func() (string, error) // of the cluster, as tokens carry it: pki.PeerIdentity.Pin
-	Address  netip.AddrPort         // where machines are to join
+	Pin      func() (string, error) // the cluster's pin for tokens: pki.PeerIdentity.Pin
+	Address  netip.AddrPort         // the address that new machines join
 
-	ID       string        // of the cluster
+	ID       string        // cluster ID
 	Node     string        // this node's name
 	PKIDir   string        // the cluster's keys, for a backup
-	Settings join.Settings // likewise
-	SpoolDir string        // where a backup to be restored waits while it is checked
+	Settings join.Settings // the cluster's settings, for a backup
+	SpoolDir string        // holds an uploaded backup while it is verified
 }
 
-// control answers on the daemon's socket what changes the cluster or sends
-// much. It serves before the store does, and says so until open was called.
+// control serves the requests on the daemon's socket other than status and profiles. The socket
+// opens before the store does, so requests fail with errStarting until open is called.
 type control struct {
 	mu sync.Mutex
 	on *Controls
 }
 
-// open puts the controls into service; nil takes them out again.
+// open enables the handlers. open(nil) disables them again.
 func (c *control) open(on *Controls) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,45 +75,45 @@ func (c *control) controls() (*Controls, error) {
 }
 
 var (
-	errStarting = errors.New("the daemon is starting or stopping; try again when `moot status` says it is ready")
-	errNotHere  = errors.New("this daemon cannot do that: it runs without a cluster")
+	errStarting  = errors.New("the daemon is starting or stopping; try again when `moot status` says it is ready")
+	errNoCluster = errors.New("this daemon cannot do that: it runs without a cluster")
 )
 
 // handle adds the routes to the daemon's socket.
 func (c *control) handle(mux *http.ServeMux) {
-	mux.HandleFunc("GET /tokens", answers(c, listTokens))
-	mux.HandleFunc("POST /tokens", answers(c, createToken))
-	mux.HandleFunc("DELETE /tokens/{id}", answers(c, func(r *http.Request, on *Controls) (any, error) {
+	mux.HandleFunc("GET /tokens", jsonHandler(c, listTokens))
+	mux.HandleFunc("POST /tokens", jsonHandler(c, createToken))
+	mux.HandleFunc("DELETE /tokens/{id}", jsonHandler(c, func(r *http.Request, on *Controls) (any, error) {
 		return nil, on.Tokens.Revoke(r.Context(), r.PathValue("id"))
 	}))
-	mux.HandleFunc("GET /conflicts", answers(c, func(r *http.Request, on *Controls) (any, error) { return conflictsOf(r.Context(), on) }))
-	mux.HandleFunc("GET /keys/rotation", answers(c, func(r *http.Request, on *Controls) (any, error) { return on.Rotation.Status(r.Context()) }))
-	mux.HandleFunc("POST /keys/rotation", answers(c, func(r *http.Request, on *Controls) (any, error) { return on.Rotation.Start(r.Context()) }))
-	mux.HandleFunc("POST /keys/full-rotation", answers(c, func(r *http.Request, on *Controls) (any, error) {
+	mux.HandleFunc("GET /conflicts", jsonHandler(c, func(r *http.Request, on *Controls) (any, error) { return conflictsOf(r.Context(), on) }))
+	mux.HandleFunc("GET /keys/rotation", jsonHandler(c, func(r *http.Request, on *Controls) (any, error) { return on.Rotation.Status(r.Context()) }))
+	mux.HandleFunc("POST /keys/rotation", jsonHandler(c, func(r *http.Request, on *Controls) (any, error) { return on.Rotation.Start(r.Context()) }))
+	mux.HandleFunc("POST /keys/full-rotation", jsonHandler(c, func(r *http.Request, on *Controls) (any, error) {
 		grace, err := time.ParseDuration(r.URL.Query().Get("grace"))
 		if err != nil {
 			return nil, fmt.Errorf("read grace period: %w", err)
 		}
 		return on.Rotation.StartFull(r.Context(), grace)
 	}))
-	mux.HandleFunc("POST /leave", tells(c, func(r *http.Request, on *Controls, say func(string)) error {
+	mux.HandleFunc("POST /leave", streamHandler(c, func(r *http.Request, on *Controls, say func(string)) error {
 		if on.Cluster == nil {
-			return errNotHere
+			return errNoCluster
 		}
 		return on.Cluster.Leave(r.Context(), say)
 	}))
-	mux.HandleFunc("DELETE /members/{name}", tells(c, func(r *http.Request, on *Controls, say func(string)) error {
+	mux.HandleFunc("DELETE /members/{name}", streamHandler(c, func(r *http.Request, on *Controls, say func(string)) error {
 		if on.Cluster == nil {
-			return errNotHere
+			return errNoCluster
 		}
 		return on.Cluster.Remove(r.Context(), r.PathValue("name"), r.URL.Query().Get("force") == "true", say)
 	}))
 	mux.HandleFunc("GET /backup", c.sendBackup)
-	mux.HandleFunc("POST /restore", tells(c, receiveBackup))
+	mux.HandleFunc("POST /restore", streamHandler(c, receiveBackup))
 }
 
-// measure adds to the status what is kept in the store.
-func (c *control) measure(ctx context.Context, s *Status) {
+// fillStatus adds the status fields that come from the store.
+func (c *control) fillStatus(ctx context.Context, s *Status) {
 	on, err := c.controls()
 	if err != nil {
 		return
@@ -133,13 +131,13 @@ func (c *control) measure(ctx context.Context, s *Status) {
 	}
 }
 
-// problem is how an error travels over the socket.
+// problem is the JSON form of an error on the socket.
 type problem struct {
 	Error string `json:"error"`
 }
 
-// answers makes a handler of a function that returns something to be encoded.
-func answers(c *control, do func(*http.Request, *Controls) (any, error)) http.HandlerFunc {
+// jsonHandler returns a handler that encodes the result of do as JSON.
+func jsonHandler(c *control, do func(*http.Request, *Controls) (any, error)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		on, err := c.controls()
 		var answer any
@@ -151,7 +149,7 @@ func answers(c *control, do func(*http.Request, *Controls) (any, error)) http.Ha
 			w.WriteHeader(statusOf(err))
 			answer = problem{err.Error()}
 		}
-		_ = json.NewEncoder(w).Encode(answer) // the client hung up: nobody to tell
+		_ = json.NewEncoder(w).Encode(answer) // fails only if the client hung up
 	}
 }
 
@@ -168,22 +166,22 @@ func statusOf(err error) int {
 	}
 }
 
-// step is one line of a request that takes a while.
+// step is one line in the response to a long-running request.
 type step struct {
 	Say   string `json:"say,omitempty"`
 	Error string `json:"error,omitempty"`
 	Done  bool   `json:"done,omitempty"`
 }
 
-// tells makes a handler of a function that says what it is doing: a line of
-// JSON for each step, the last with an error or done.
-func tells(c *control, do func(*http.Request, *Controls, func(string)) error) http.HandlerFunc {
+// streamHandler returns a handler that streams the progress of do: one JSON line per step. The last
+// line has Error or Done set.
+func streamHandler(c *control, do func(*http.Request, *Controls, func(string)) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Type", "application/x-ndjson")
 		flush := http.NewResponseController(w)
-		_ = flush.EnableFullDuplex() // HTTP/1: the request is read while steps are told
+		_ = flush.EnableFullDuplex() // HTTP/1: keep reading the request while sending steps
 		send := func(s step) {
-			_ = json.NewEncoder(w).Encode(s) // the client hung up: the work goes on or ends by its context
+			_ = json.NewEncoder(w).Encode(s) // if the client hung up, the context decides whether the work stops
 			_ = flush.Flush()
 		}
 		on, err := c.controls()
@@ -198,24 +196,24 @@ func tells(c *control, do func(*http.Request, *Controls, func(string)) error) ht
 	}
 }
 
-// NewToken is what a request for a token says.
+// NewToken is a request for a join token.
 type NewToken struct {
 	Description string        `json:"description,omitempty"`
-	TTL         time.Duration `json:"ttlNs"`          // 0: for ever
-	Uses        int           `json:"uses,omitempty"` // 0: any number
+	TTL         time.Duration `json:"ttlNs"`          // 0: never expires
+	Uses        int           `json:"uses,omitempty"` // 0: unlimited
 }
 
-// CreatedToken is a token just made, the only time that its secret is shown.
+// CreatedToken is a new token. Its secret is shown only here.
 type CreatedToken struct {
 	join.TokenInfo
 	Token   string `json:"token"`
-	Address string `json:"address"` // where machines are to join
+	Address string `json:"address"` // the address that new machines join
 }
 
-// ListedToken is a token and whether it is still good for anything.
+// ListedToken is a token without its secret.
 type ListedToken struct {
 	join.TokenInfo
-	Rotated bool `json:"rotated,omitempty"` // the cluster's keys were rotated since: no machine recognises it by this token
+	Rotated bool `json:"rotated,omitempty"` // the cluster's keys were rotated after its creation, so it no longer works
 }
 
 func listTokens(r *http.Request, on *Controls) (any, error) {
@@ -250,19 +248,19 @@ func createToken(r *http.Request, on *Controls) (any, error) {
 	return CreatedToken{TokenInfo: info, Token: token.Text(), Address: on.Address.String()}, nil
 }
 
-// Conflict is what a merge of concurrent changes did not keep, for people.
+// Conflict describes, for users, a value that lost in a merge of concurrent changes.
 type Conflict struct {
 	Key    string          `json:"key"`
-	UID    string          `json:"uid,omitempty"` // of the object that lost
+	UID    string          `json:"uid,omitempty"` // of the losing object
 	Path   string          `json:"path,omitempty"`
 	Rule   string          `json:"rule"` // see the rules of gossip/crdt
 	Lost   json.RawMessage `json:"lost,omitempty"`
 	Kept   json.RawMessage `json:"kept,omitempty"`
 	LostBy string          `json:"lostBy"` // the change, as origin.sequence
 	KeptBy string          `json:"keptBy"`
-	LostAt time.Time       `json:"lostAt"` // by the clock of the node that made it
+	LostAt time.Time       `json:"lostAt"` // by the clock of the node that made the change
 	KeptAt time.Time       `json:"keptAt"`
-	// Observed says that controllers write what was lost anew by themselves.
+	// Observed means that controllers rewrite the losing value by themselves.
 	Observed bool `json:"observed,omitempty"`
 }
 

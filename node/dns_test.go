@@ -30,11 +30,11 @@ func TestDoubtOf(t *testing.T) {
 		"192.0.2.30": 0,
 		"10.43.0.10": 0,
 	} {
-		if got := doubtOf(netip.MustParseAddr(text), members, networks); got != want {
+		if got := suspicionOf(netip.MustParseAddr(text), members, networks); got != want {
 			t.Errorf("%s: %d, want %d", text, got, want)
 		}
 	}
-	if got := doubtOf(netip.MustParseAddr("10.42.3.7"), members, nil); got != 0 {
+	if got := suspicionOf(netip.MustParseAddr("10.42.3.7"), members, nil); got != 0 {
 		t.Errorf("before networks are known: %d", got)
 	}
 }

@@ -17,31 +17,31 @@ import (
 // firstNumber is the node number of a cluster's first member.
 const firstNumber crdt.NodeNumber = 1
 
-// membership is what a node keeps of the cluster it belongs to. It is decided
-// once, when the node starts a cluster or joins one.
+// membership is the content of membership.json: this node's local record of the cluster it belongs
+// to. It is created when the node creates or joins a cluster.
 type membership struct {
-	Name          string          `json:"name"`   // the node's, under which the others know it
+	Name          string          `json:"name"`   // the node's name in the cluster
 	Number        crdt.NodeNumber `json:"number"` // part of every revision it issues
 	ClusterCIDR   join.Networks   `json:"clusterCIDR"`
 	ServiceCIDR   join.Networks   `json:"serviceCIDR"`
 	ClusterDomain string          `json:"clusterDomain"`
-	Seeds         []string        `json:"seeds,omitempty"` // members that were there when it joined, host:port
+	Seeds         []string        `json:"seeds,omitempty"` // host:port of the members when it joined
 
-	// APINames are the DNS names of the API that all members' certificates have.
+	// APINames are the DNS names in the API certificates of all members.
 	APINames []string `json:"apiNames,omitempty"`
 
-	// Kubernetes is the minor version that the next start serves: one that all members have.
+	// Kubernetes is the minor version that the next start serves. All members support it.
 	Kubernetes int `json:"kubernetes,omitempty"`
 
-	// NodeTraffic says that connections to the nodes' own addresses are encrypted by default. Nodes
-	// that older versions set up lack it: their firewalls may let these in by one device only.
+	// NodeTraffic means that traffic to node addresses is encrypted by default. It is false on
+	// nodes that older versions set up, because their firewalls may accept that traffic on one
+	// interface only.
 	NodeTraffic bool `json:"nodeTraffic,omitempty"`
 
-	// Complete says that the replica once held all that the cluster holds:
-	// before that nothing may be served from it.
+	// Complete means that the replica has finished its initial copy. It must not serve before that.
 	Complete bool `json:"complete"`
-	// Left says that the node left the cluster for good. Secret says that the keys and objects
-	// of the cluster are to be deleted here then.
+	// Left means that the node left the cluster permanently. Secret means that it must then delete
+	// its copy of the cluster's keys and objects.
 	Left   bool `json:"left,omitempty"`
 	Secret bool `json:"secret,omitempty"`
 }
@@ -71,7 +71,7 @@ func (c *Config) IsMember() bool {
 	return err == nil
 }
 
-// HoldsKeys reports whether there are keys of a cluster in the data directory.
+// HoldsKeys reports whether the data directory contains the keys of a cluster.
 func (c *Config) HoldsKeys() bool {
 	_, err := os.Lstat(c.pkiDir())
 	return err == nil
@@ -90,13 +90,13 @@ func (c *Config) saveMembership(m *membership) error {
 		return fmt.Errorf("encode membership: %w", err)
 	}
 	if err := atomicfile.Write(c.membershipFile(), append(data, '\n'), 0o600); err != nil {
-		return fmt.Errorf("keep membership: %w", err)
+		return fmt.Errorf("save membership: %w", err)
 	}
 	return nil
 }
 
-// adopt takes the settings that are the cluster's, not the node's. One that was
-// given and differs is an error: it cannot be changed here.
+// adopt copies the cluster-wide settings from m. It returns an error for each setting that the user
+// set to a different value, because these cannot be changed.
 func (c *Config) adopt(m *membership) error {
 	var errs []error
 	unset := DefaultConfig()
@@ -117,11 +117,10 @@ func (c *Config) adopt(m *membership) error {
 }
 
 func differs(flag string, given, have any) error {
-	return fmt.Errorf("%s %v: the cluster has %v, which cannot be changed; leave the flag out", flag, given, have)
+	return fmt.Errorf("%s %v: the cluster has %v, which cannot be changed; omit the flag", flag, given, have)
 }
 
-// MemberName is the name under which others of its cluster know this node, empty
-// when it is in none.
+// MemberName returns this node's name in its cluster, or "" if it is not a member.
 func (c *Config) MemberName() string {
 	if m, err := c.loadMembership(); err == nil && m != nil && !m.Left {
 		return m.Name

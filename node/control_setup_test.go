@@ -29,7 +29,7 @@ func TestRotationKnowsThisMachine(t *testing.T) {
 		if s, err = runner.Status(t.Context()); err != nil || time.Now().After(deadline) {
 			t.Fatalf("not moved on: %+v, %v", s, err)
 		}
-		pause(t.Context(), 10*time.Millisecond)
+		sleep(t.Context(), 10*time.Millisecond)
 	}
 	cancel()
 	if err := <-done; err != nil {

@@ -13,7 +13,7 @@ import (
 
 const firstTokenTTL = 24 * time.Hour
 
-// controls are what the commands of an operator work on, once there is an API.
+// controls returns the Controls of this daemon. They work once the API is up.
 func (n *Node) controls(keys *pki.Bundle, r *replica, m *membership, rotation *rotation.Runner) *Controls {
 	return &Controls{
 		Cluster: &departure{n: n, keys: keys, replica: r, member: m},
@@ -28,19 +28,19 @@ func (m *membership) settings() join.Settings {
 	return join.Settings{ClusterCIDR: m.ClusterCIDR, ServiceCIDR: m.ServiceCIDR, ClusterDomain: m.ClusterDomain, Kubernetes: m.Kubernetes}
 }
 
-// joinCommand makes a token and the command another machine joins with, or is
-// the command that makes them.
+// joinCommand creates a token and returns the command that another machine joins with. Without
+// ShowToken it returns the command that creates a token.
 func (n *Node) joinCommand(ctx context.Context, r *replica) (string, error) {
 	if !n.cfg.ShowToken {
-		return "sudo moot token create   (and on the other machine what it prints)", nil
+		return "sudo moot token create   (then run the printed command on the other machine)", nil
 	}
 	pin, err := r.identity.Pin()
 	if err != nil {
 		return "", err
 	}
-	token, _, err := r.tokens.Create(ctx, pin, firstTokenTTL, 0, "made when the cluster began")
+	token, _, err := r.tokens.Create(ctx, pin, firstTokenTTL, 0, "created with the cluster")
 	if err != nil {
-		return "", errors.Join(errors.New("make join token"), err)
+		return "", errors.Join(errors.New("create join token"), err)
 	}
 	return fmt.Sprintf("echo %s | sudo moot up --join %s --token-file -   (for %s; later: moot token create)", token.Text(), n.cfg.peerAddr(), firstTokenTTL), nil
 }

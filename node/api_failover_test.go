@@ -87,7 +87,7 @@ func TestMembersShareNamesOfTheAPI(t *testing.T) {
 		t.Errorf("the next start issues %v, %v", keys.Issued, err)
 	}
 	share(other)
-	if err := a.keepClients(t.Context(), a.replica, a.member); err != nil {
+	if err := a.updateFailover(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
 	if names := a.certificateNames(t); slices.Contains(names, "api.example.org") || !slices.Contains(names, "own.example.org") {
@@ -105,17 +105,17 @@ func TestServersAreKeptBesideTheKubeconfig(t *testing.T) {
 		t.Errorf("alone: %v", got)
 	}
 	a.enroll(t, join.Registration{Name: "n2", Number: 7, Machine: "x", Address: loopback.Addr(t), API: 7000}) // this node looks for it there
-	if err := a.keepClients(t.Context(), a.replica, a.member); err != nil {
+	if err := a.updateFailover(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
 	if got := failover.Read(a.cfg.KubeconfigPath()); !slices.Equal(got, []netip.AddrPort{own, netip.MustParseAddrPort("127.0.0.1:7000")}) {
 		t.Errorf("with another member: %v", got)
 	}
-	a.forgetServers(errors.New("disk full"))
+	a.forgetAPIServers(errors.New("disk full"))
 	if got := failover.Read(a.cfg.KubeconfigPath()); len(got) != 2 {
 		t.Errorf("after a failure: %v", got)
 	}
-	a.forgetServers(ErrLeft)
+	a.forgetAPIServers(ErrLeft)
 	if got := failover.Read(a.cfg.KubeconfigPath()); got != nil {
 		t.Errorf("after leaving: %v", got)
 	}

@@ -6,7 +6,8 @@ import (
 	"github.com/mootkube/moot/gossip"
 )
 
-// warnOlder tells to upgrade the members that run an older version; it is empty when none does.
+// warnOlder returns a warning that names the members that run an older version, or "" if there are
+// none.
 func warnOlder(members []gossip.Member) string {
 	var older []string
 	for _, m := range members {

@@ -1,0 +1,32 @@
+package node
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/mootkube/moot/gossip"
+)
+
+// aloneFor is how long all other members must be unreachable before the user is warned.
+const aloneFor = 30 * time.Second
+
+// adviceAlone returns advice for the user if this node, at the given address, reaches no other
+// member, and "" otherwise. If all members have new addresses, for example after a move or a new
+// router, only the user knows where they are.
+func adviceAlone(members []gossip.Member, at netip.AddrPort, now time.Time) string {
+	missing := 0
+	for _, m := range members {
+		switch {
+		case m.Self || m.State == gossip.StateLeft:
+		case m.Live() || now.Sub(m.Since) < aloneFor:
+			return ""
+		default:
+			missing++
+		}
+	}
+	if missing == 0 {
+		return ""
+	}
+	return fmt.Sprintf("no other member answers at its last address; if their addresses changed, restart them with --join %s, or restart this node with --join and the new address of one of them", at)
+}

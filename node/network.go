@@ -1,0 +1,75 @@
+package node
+
+import (
+	"context"
+	"net/netip"
+	"path/filepath"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/mootkube/moot/node/join"
+	mootnet "github.com/mootkube/moot/node/net"
+	"github.com/mootkube/moot/node/pki"
+)
+
+// podNetwork is the state of the pod network that DNS and the status read.
+type podNetwork struct {
+	gateways <-chan []netip.Addr // addresses for DNS to listen on, sent whenever they change
+	networks func() map[string][]netip.Prefix
+
+	encrypted func() *mootnet.Encrypted
+}
+
+func (n *Node) networkComponent(keys *pki.Bundle, r *replica, m *membership) (component, podNetwork, error) {
+	cfg := mootnet.DefaultConfig()
+	cfg.NodeName, cfg.NodeIPs, cfg.Log = n.cfg.NodeName, n.cfg.nodeIPs(), n.log
+	cfg.ClusterCIDRs = n.cfg.ClusterCIDR.All()
+	cfg.Mode, cfg.OverlayPort = n.cfg.Network, n.cfg.OverlayPort
+	cfg.Kubeconfig = keys.Admin // it updates Nodes and evicts pods, which a kubelet may not do
+	cfg.CNIDataDir, cfg.RuntimeConfDir, cfg.APIPort = filepath.Join(n.cfg.StateDir, "cni"), n.cfg.cniConfDir(), n.cfg.APIPort
+	if n.cfg.enforcesPolicies() {
+		cfg.PolicySocket = n.cfg.policySocket()
+	}
+	if n.cfg.externalRuntime() != "" { // an external runtime reads the shared CNI directory
+		cfg.RuntimeConfDir = filepath.Dir(cfg.CNIConfFile)
+	}
+	cfg.Warn = func(lines []string) { n.board.update(func(s *Status) { s.Warnings = lines }) }
+	cfg.Number = func() int {
+		n.memberMu.Lock()
+		defer n.memberMu.Unlock()
+		return int(m.Number)
+	}
+	cfg.Replace = func(ctx context.Context, from, to []string) error {
+		return replacePodCIDRs(ctx, r.db, n.cfg.NodeName, from, to)
+	}
+	n.configureEncryption(&cfg, r)
+	changed := make(chan struct{}, 1)
+	cfg.MembersChanged = changed
+	agent, err := mootnet.New(cfg)
+	if err != nil {
+		return component{}, podNetwork{}, err
+	}
+	gateways := make(chan []netip.Addr, 1)
+	return component{name: networkName, stopWithin: quickStop, run: orReady(n.apiOnly, func(ctx context.Context, ready func()) error {
+		group, ctx := errgroup.WithContext(ctx)
+		group.Go(func() error {
+			return watchKeys(ctx, r.db, join.Members(), func() {
+				select {
+				case changed <- struct{}{}:
+				default: // a notification is already pending
+				}
+			})
+		})
+		group.Go(func() error {
+			return agent.Run(ctx, func(net mootnet.Network) {
+				select {
+				case <-gateways: // drop a stale value that DNS has not read
+				default:
+				}
+				gateways <- net.Gateways
+				ready()
+			})
+		})
+		return group.Wait()
+	})}, podNetwork{gateways: gateways, networks: agent.Networks, encrypted: agent.Encrypted}, nil
+}
