@@ -42,7 +42,7 @@ func TestOtherServers(t *testing.T) {
 	}
 }
 
-// certificateNames are the DNS names by which a node's API server is trusted.
+// certificateNames returns the DNS names in a node's API certificate.
 func (a *alone) certificateNames(t *testing.T) []string {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join(a.cfg.pkiDir(), "apiserver.crt"))

@@ -10,7 +10,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// On a node, the values of Secrets are shown to those who ask for them.
+// On a node, the values of Secrets are shown only on request.
 func TestConflictsHideSecrets(t *testing.T) {
 	d := newDaemon(t)
 	d.control.open(d.controls)
@@ -27,7 +27,8 @@ func TestConflictsHideSecrets(t *testing.T) {
 	}
 }
 
-// The right to see conflicts does not open Secrets. What controllers write anew is left out.
+// Permission to list conflicts does not reveal Secrets. Values that controllers rewrite are
+// omitted.
 func TestConflictsOverTheAPI(t *testing.T) {
 	d := newDaemon(t)
 	n := &Node{}

@@ -19,7 +19,7 @@ import (
 
 const day = 24 * time.Hour
 
-// certified is a node with its first certificates, in the year 2026 of a bubble.
+// certified returns a node with its first certificates, in 2026 of a synctest bubble.
 func certified(t *testing.T) (*Node, string) {
 	t.Helper()
 	sleep(t.Context(), time.Until(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)))
@@ -32,7 +32,7 @@ func certified(t *testing.T) (*Node, string) {
 	return n, cfg.pkiDir()
 }
 
-// keepCertificates runs the part until the test ends.
+// keepCertificates runs the certificate component until the test ends.
 func (n *Node) keepCertificates(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -58,8 +58,8 @@ func TestCertificatesAreRenewedWhileTheDaemonRuns(t *testing.T) {
 	})
 }
 
-// The administrator's kubeconfig is the user's to change, as kubectl config does.
-func TestLookingForCertificatesLeavesFilesAlone(t *testing.T) {
+// Users may change the admin kubeconfig, for example with kubectl config.
+func TestCertificateCheckChangesNoFiles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := certified(t)
 		path := n.cfg.KubeconfigPath()
@@ -113,7 +113,7 @@ func TestRenewalIsTriedAgain(t *testing.T) {
 	})
 }
 
-func TestWarningsOfWhatIsNotRenewed(t *testing.T) {
+func TestWarnExpiring(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, dir := certified(t)
 		started := time.Now()

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// journal records what the parts of a test did, in order.
+// journal records what a test's components did, in order.
 type journal struct {
 	mu    sync.Mutex
 	lines []string
@@ -36,7 +36,7 @@ func quietStack() *stack {
 	return newStack(slog.New(slog.DiscardHandler), func(string, time.Duration) {})
 }
 
-func TestStackStartsInOrderAndStopsInTheOpposite(t *testing.T) {
+func TestStackStopsInReverseOrder(t *testing.T) {
 	var j journal
 	s := quietStack()
 	for _, name := range []string{"store", "api", "kubelet"} {
@@ -84,12 +84,12 @@ func TestStackReportsTheFirstFailure(t *testing.T) {
 		defer s.stop()
 		quits := component{name: "api", stopWithin: time.Second, run: func(context.Context, func()) error { return nil }}
 		if err := s.start(t.Context(), quits); err == nil {
-			t.Error("a part that ended by itself is no failure")
+			t.Error("a component that ended by itself is no failure")
 		}
 	})
 }
 
-func TestStackStopsPartsThoughItsCallerIsGone(t *testing.T) {
+func TestStackStopsComponentsAfterCancel(t *testing.T) {
 	var j journal
 	s := quietStack()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -101,11 +101,11 @@ func TestStackStopsPartsThoughItsCallerIsGone(t *testing.T) {
 	stopped := slices.Contains(j.lines, "stop store")
 	j.mu.Unlock()
 	if stopped {
-		t.Error("the part stopped with its caller, out of order")
+		t.Error("the component stopped with its caller, out of order")
 	}
 	s.stop()
 	if !slices.Contains(j.lines, "stop store") {
-		t.Error("the part was not stopped")
+		t.Error("the component was not stopped")
 	}
 }
 
@@ -128,7 +128,7 @@ func TestOrReady(t *testing.T) {
 		defer s.stop()
 		ends := component{name: "DNS", stopWithin: 10 * time.Second, run: orReady(make(chan struct{}), func(context.Context, func()) error { return nil })}
 		if err := s.start(t.Context(), ends); err == nil {
-			t.Error("a part that ended before it was ready counts as started")
+			t.Error("a component that ended before it was ready counts as started")
 		}
 	})
 }

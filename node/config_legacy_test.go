@@ -7,7 +7,7 @@ import (
 	"github.com/mootkube/moot/node/join"
 )
 
-func TestMemberWhoseFileIsReadOtherwise(t *testing.T) {
+func TestKeepLegacyValues(t *testing.T) {
 	four, six := netip.MustParsePrefix("10.42.0.0/16"), netip.MustParsePrefix("fd42::/56")
 	for written, joined := range map[string]string{"007": "7", "1e3": "1000", "on": "true", "n1": "n1"} {
 		cfg := memberConfig(t)

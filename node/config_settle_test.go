@@ -11,7 +11,7 @@ import (
 	"github.com/mootkube/moot/node/join"
 )
 
-// TestSettle has what used to be found only after a node had joined.
+// TestSettle covers mistakes that must be found before a node joins.
 func TestSettle(t *testing.T) {
 	log := slog.New(slog.DiscardHandler)
 	file := func(text string) string {

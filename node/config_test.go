@@ -131,8 +131,8 @@ func TestDualStackAddresses(t *testing.T) {
 	}
 }
 
-// What a power cut leaves of a file that is written over may be nothing.
-func TestSavedAddressesAreReplacedAsAWhole(t *testing.T) {
+// A file that is overwritten in place may be empty after a power failure.
+func TestSavedAddressesAreReplacedAtomically(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.DataDir, cfg.NodeIP = t.TempDir(), netip.MustParseAddr("192.0.2.1")
 	if err := cfg.saveNodeIPs(cfg.nodeIPs()); err != nil {
@@ -194,7 +194,7 @@ func TestNodeIPIsNotTheClustersOwn(t *testing.T) {
 	}
 }
 
-// Settings older than encryption may have its default port for something else.
+// Configurations from before encryption may use its default port for something else.
 func TestEncryptionPortMoves(t *testing.T) {
 	for _, tt := range []struct{ port, overlay, want int }{
 		{7443, 8472, 7444}, {7444, 8472, 7445}, {7443, 7444, 7445}, {7444, 7445, 7446}, {7445, 7444, 7446},

@@ -8,7 +8,7 @@ import (
 	"github.com/mootkube/moot/node/pki/rotation"
 )
 
-// A rotation moves on with the word of a machine that the register knows.
+// A rotation advances on the confirmation of a machine that is in the member list.
 func TestRotationKnowsThisMachine(t *testing.T) {
 	a := newAlone(t)
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {

@@ -121,7 +121,7 @@ func put(t *testing.T, db *store.Store, key, value string) {
 	}
 }
 
-// content is all that a backup would hold of a store, but what is Moot's own.
+// content returns everything that a backup of the store would hold, except Moot's own keys.
 func content(t *testing.T, db *store.Store) map[string]string {
 	t.Helper()
 	result, err := db.Range(t.Context(), store.RangeRequest{Key: []byte{0}, End: []byte{0}})
@@ -159,7 +159,7 @@ func object(kind, name, spec string) string {
 func TestControlTokens(t *testing.T) {
 	d := newDaemon(t)
 	if _, err := d.Tokens(t.Context()); err == nil || !strings.Contains(err.Error(), "starting") {
-		t.Errorf("before the parts are there: %v", err)
+		t.Errorf("before the components are ready: %v", err)
 	}
 	d.control.open(d.controls)
 	made, err := d.CreateToken(t.Context(), NewToken{TTL: time.Hour, Description: "for n2"})
@@ -239,7 +239,7 @@ func TestStatusCountsTheConflictsThatAreListed(t *testing.T) {
 	}
 }
 
-// fill writes some of everything, more than a page of it.
+// fill writes keys of every kind, more than one backup page.
 func fill(t *testing.T, db *store.Store) map[string]string {
 	t.Helper()
 	want := map[string]string{}
@@ -364,7 +364,7 @@ func TestBackupAndRestore(t *testing.T) {
 	}
 }
 
-func TestRestoredObjectsHaveTheOwnersOfNow(t *testing.T) {
+func TestRestoreUpdatesOwnerReferences(t *testing.T) {
 	d := newDaemon(t)
 	d.control.open(d.controls)
 	const owner, owned = "/registry/apps/d/a", "/registry/secrets/d/s"
@@ -405,7 +405,7 @@ func TestRestoreIntoLiving(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// Time passes: something changes, something goes, something comes.
+	// Change one object, delete one and add one.
 	put(t, d.db, "/registry/configmaps/default/c001", object("ConfigMap", "c001", "changed"))
 	for _, key := range []string{"/registry/configmaps/default/c002", "/registry/pods/default/owned", "/registry/pods/default/bare", "/registry/minions/n9"} {
 		if _, err := d.db.Txn(t.Context(), store.Txn{Then: []store.Op{{Kind: store.OpDelete, Key: []byte(key)}}}); err != nil {
@@ -439,7 +439,7 @@ func TestRestoreIntoLiving(t *testing.T) {
 	}
 }
 
-// What is not a whole backup changes nothing, anywhere.
+// An incomplete or damaged backup changes nothing.
 func TestRestoreRefuses(t *testing.T) {
 	d := newDaemon(t)
 	d.control.open(d.controls)
@@ -480,7 +480,7 @@ func TestRestoreRefuses(t *testing.T) {
 	}
 }
 
-// A backup that breaks on its way says why and leaves no file.
+// A backup that fails midway reports why and leaves no file.
 func TestBackupThatBreaks(t *testing.T) {
 	d := newDaemon(t)
 	fill(t, d.db)
@@ -495,7 +495,7 @@ func TestBackupThatBreaks(t *testing.T) {
 	}
 }
 
-// breaking has its history compacted after the first page.
+// breaking is a store whose history is compacted after the first page.
 type breaking struct{ *store.Store }
 
 func (b breaking) Range(ctx context.Context, req store.RangeRequest) (store.RangeResult, error) {
@@ -505,7 +505,7 @@ func (b breaking) Range(ctx context.Context, req store.RangeRequest) (store.Rang
 	return b.Store.Range(ctx, req)
 }
 
-// A restore that is cut short leaves a directory that no daemon starts from.
+// An interrupted restore leaves a directory that no daemon starts from.
 func TestInterruptedRestore(t *testing.T) {
 	d := newDaemon(t)
 	d.control.open(d.controls)

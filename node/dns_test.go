@@ -7,7 +7,7 @@ import (
 	"github.com/mootkube/moot/node/net/proxy"
 )
 
-func TestDoubtOf(t *testing.T) {
+func TestSuspicionOf(t *testing.T) {
 	networks := map[string][]netip.Prefix{}
 	for name, texts := range map[string][]string{
 		"n1": {"192.0.2.1/32", "10.42.1.0/24", "fd00:1::/64"},

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestCheckFirewall holds that a chain in the way of pods is named before the node runs.
+// A chain that drops pod traffic is reported before the node starts.
 func TestCheckFirewall(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")

@@ -11,7 +11,7 @@ import (
 	utilnet "k8s.io/apimachinery/pkg/util/net"
 )
 
-// What stays within the cluster never goes through a proxy, whatever else does.
+// Requests within the cluster never use a proxy.
 func TestBypassProxy(t *testing.T) {
 	const child = "MOOT_TEST_BYPASS"
 	if os.Getenv(child) == "" { // net/http reads the environment once in a process

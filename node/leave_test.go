@@ -8,9 +8,8 @@ import (
 	"k8s.io/client-go/kubernetes/fake"
 )
 
-// A node that could not leave has its Node as before, which a kubelet does not make
-// a second time.
-func TestNodeIsPutBack(t *testing.T) {
+// A node that failed to leave gets its Node back, because the kubelet does not register twice.
+func TestRecreateNode(t *testing.T) {
 	client := fake.NewClientset(&corev1.Node{
 		ObjectMeta: metav1.ObjectMeta{Name: "n1", UID: "first", Labels: map[string]string{"disk": "ssd"}},
 		Spec:       corev1.NodeSpec{Unschedulable: true},

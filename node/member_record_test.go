@@ -66,7 +66,7 @@ func newAlone(t *testing.T) *alone {
 	return &alone{Node: n, replica: r, member: m}
 }
 
-// enroll writes a registration, as the other side of a cut would.
+// enroll writes a member record, as the other side of a partition would.
 func (a *alone) enroll(t *testing.T, reg join.Registration) {
 	t.Helper()
 	value, err := json.Marshal(reg)
@@ -136,7 +136,7 @@ func TestRemovedWhileItRan(t *testing.T) {
 	}
 }
 
-func TestTokenIsShownWhereItMay(t *testing.T) {
+func TestTokenIsShownOnlyWhenAllowed(t *testing.T) {
 	a := newAlone(t)
 	for _, show := range []bool{false, true} {
 		a.cfg.ShowToken = show
@@ -150,9 +150,9 @@ func TestTokenIsShownWhereItMay(t *testing.T) {
 	}
 }
 
-// A machine that has a cluster's keys and is no member was stopped while it joined:
-// with those keys it must not begin another.
-func TestNoClusterIsBegunWithTheKeysOfAnother(t *testing.T) {
+// A machine with a cluster's keys but no membership was interrupted while joining. It must not
+// create a new cluster with those keys.
+func TestNoClusterIsCreatedWithForeignKeys(t *testing.T) {
 	a := newAlone(t)
 	if err := os.Remove(a.cfg.membershipFile()); err != nil {
 		t.Fatal(err)

@@ -22,7 +22,7 @@ func newTestNode(cfg Config) *Node {
 	return &Node{cfg: cfg, log: slog.New(slog.DiscardHandler), progress: func(Progress) {}}
 }
 
-func TestFirstNodeBeginsACluster(t *testing.T) {
+func TestFirstNodeCreatesCluster(t *testing.T) {
 	cfg := memberConfig(t)
 	cfg.ClusterDomain = "shop.example"
 	n := newTestNode(cfg)
@@ -33,7 +33,7 @@ func TestFirstNodeBeginsACluster(t *testing.T) {
 	if m.Number != firstNumber || !m.Complete || !n.newCluster {
 		t.Errorf("membership %+v, founds %v", m, n.newCluster)
 	}
-	// The next start knows it all again, with nothing given.
+	// The next start restores all settings without any flags.
 	cfg.ClusterDomain = DefaultConfig().ClusterDomain
 	n = newTestNode(cfg)
 	if m, err = n.enterCluster(t.Context()); err != nil || n.newCluster {
@@ -89,8 +89,7 @@ func TestNodeThatLeftDoesNotStart(t *testing.T) {
 	}
 }
 
-// TestNoClusterIsFoundedOverAnOldOne has what is left when the file that tells of
-// the membership is lost.
+// The store exists, but the membership file is lost.
 func TestNoClusterIsFoundedOverAnOldOne(t *testing.T) {
 	cfg := memberConfig(t)
 	if err := os.Mkdir(cfg.storeDir(), 0o700); err != nil {
@@ -104,7 +103,7 @@ func TestNoClusterIsFoundedOverAnOldOne(t *testing.T) {
 	}
 }
 
-func TestOwnClusterIsNotGivenUpByJoining(t *testing.T) {
+func TestJoinRejectsExistingCluster(t *testing.T) {
 	cfg := memberConfig(t)
 	if err := os.Mkdir(cfg.storeDir(), 0o700); err != nil {
 		t.Fatal(err)

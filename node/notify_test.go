@@ -43,9 +43,9 @@ func (s *systemd) next() []string {
 	return strings.Split(string(buf[:n]), "\n")
 }
 
-// TestEndOfTheDaemon holds what systemd is told: it kills a service that said
-// STOPPING=1 and goes on, which a daemon that starts again in place does.
-func TestEndOfTheDaemon(t *testing.T) {
+// systemd kills a service that sent STOPPING=1 and keeps running, so a daemon that restarts in
+// place must not send it.
+func TestSendEnd(t *testing.T) {
 	manager := listenAsSystemd(t)
 	for _, c := range []struct {
 		name  string

@@ -10,8 +10,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// What lacks its namespace or its definition goes at the second sweep and is
-// listed; all else stays, whatever its key looks like.
+// The second sweep deletes an object without its namespace or CustomResourceDefinition and records
+// a conflict. All other objects stay, whatever their keys look like.
 func TestOrphans(t *testing.T) {
 	db, err := store.Open(store.DefaultConfig(t.TempDir()))
 	if err != nil {
@@ -76,7 +76,7 @@ func TestOrphans(t *testing.T) {
 	if err != nil || len(seen) != len(orphans) || count() != before {
 		t.Fatalf("first sweep: %v, %v; %d keys, %d before", seen, err, count(), before)
 	}
-	// One changes, and is given the time of another sweep.
+	// An orphan that changes survives one more sweep.
 	put(orphans[0], strings.Replace(object("v1", "gone", "a"), `"X"`, `"Y"`, 1))
 	for range 2 {
 		if seen, err = n.sweepOrphans(t.Context(), db, seen); err != nil {

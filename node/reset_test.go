@@ -16,9 +16,9 @@ import (
 	"github.com/mootkube/moot/node/reset"
 )
 
-// onOwnMachine runs the rest of a test where it sees no process, mount, device or
-// firewall of this machine: what a reset takes away must be the test's. It returns
-// false in the process that the test was started in.
+// onOwnMachine runs the rest of a test in namespaces that hide this machine's processes, mounts,
+// interfaces and firewall, so that a reset can only remove the test's. It returns false in the
+// original test process.
 func onOwnMachine(t *testing.T) bool {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -63,8 +63,7 @@ func writeFiles(t *testing.T, paths ...string) {
 	}
 }
 
-// startShim starts what is listed like a shim of the runtime behind socket, with
-// a container.
+// startShim starts a process that looks like a shim of the runtime at socket, with one container.
 func startShim(t *testing.T, socket string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "/bin/sh")
@@ -91,8 +90,7 @@ func names(items []reset.Item) string {
 	return strings.Join(out, "\n")
 }
 
-// TestResetLeavesOthersAlone has a machine on which another distribution of
-// Kubernetes uses the usual places, before and after Moot was there.
+// Another Kubernetes distribution uses the standard paths, before and after Moot.
 func TestResetLeavesOthersAlone(t *testing.T) {
 	if !onOwnMachine(t) {
 		return
@@ -128,7 +126,7 @@ func TestResetLeavesOthersAlone(t *testing.T) {
 	}
 }
 
-// TestResetTellsPodsApart has the directory that a kubelet left, which ours used on.
+// Moot's kubelet reused the directory that another kubelet left.
 func TestResetTellsPodsApart(t *testing.T) {
 	if !onOwnMachine(t) {
 		return
@@ -156,8 +154,7 @@ func TestResetTellsPodsApart(t *testing.T) {
 	}
 }
 
-// TestResetRemovesTheNode has what a node leaves when its daemon cannot start any
-// more, with half of its data gone.
+// The daemon can no longer start, and half of its data is gone.
 func TestResetRemovesTheNode(t *testing.T) {
 	if !onOwnMachine(t) {
 		return
@@ -247,8 +244,8 @@ func TestResetKeepsDataIfAsked(t *testing.T) {
 	}
 }
 
-// TestResetKnowsItsDirectories gives reset directories that are somebody else's, or
-// that a node of a version that kept no record shares with others.
+// The directories belong to someone else, or are shared by a node of an older version that kept no
+// record of their contents.
 func TestResetKnowsItsDirectories(t *testing.T) {
 	if !onOwnMachine(t) {
 		return
@@ -274,8 +271,7 @@ func TestResetKnowsItsDirectories(t *testing.T) {
 	}
 }
 
-// TestResetSparesAnotherNode has a daemon that was given its data directory on the
-// command line, which reset was not.
+// Another daemon runs with a --data-dir that reset was not given.
 func TestResetSparesAnotherNode(t *testing.T) {
 	if !onOwnMachine(t) {
 		return

@@ -8,8 +8,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// TestRestoreLargeObjects restores objects that are as large as a request may be,
-// whatever stands before them in the backup, and one that a merge made larger.
+// TestRestoreLargeObjects restores objects of the maximum request size, whatever precedes them in
+// the backup, and one that a merge made even larger.
 func TestRestoreLargeObjects(t *testing.T) {
 	d := newDaemon(t)
 	cfg := store.DefaultConfig(t.TempDir())

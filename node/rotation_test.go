@@ -31,7 +31,7 @@ func TestFullRotationNeedsAllMembers(t *testing.T) {
 	}
 }
 
-// newTokenSecret makes keys, and a stored Secret with a token that upstream signed with them.
+// newTokenSecret creates keys, and a stored Secret with a token that upstream signed with them.
 func newTokenSecret(t *testing.T) (pki.Material, string) {
 	t.Helper()
 	material, err := pki.NewMaterial(time.Now())
@@ -55,7 +55,7 @@ func newTokenSecret(t *testing.T) (pki.Material, string) {
 		corev1.SecretTypeServiceAccountToken, base64.StdEncoding.EncodeToString([]byte(token)))
 }
 
-func TestRestoreBringsNoTokenOfOldKeysBack(t *testing.T) {
+func TestRestoreDropsStaleTokens(t *testing.T) {
 	_, old := newTokenSecret(t)
 	material, current := newTokenSecret(t)
 	db := runStore(t, t.TempDir())

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestBoardIsReadyWithAllParts(t *testing.T) {
+func TestBoardIsReadyWithAllComponents(t *testing.T) {
 	b := board{status: Status{Reason: "starting"}}
 	check := func(when, want string) {
 		t.Helper()
