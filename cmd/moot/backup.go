@@ -15,13 +15,14 @@ func newBackup() *cobra.Command {
 	opts := options{Config: node.DefaultConfig()}
 	cmd := &cobra.Command{
 		Use:   "backup FILE",
-		Short: "Write the whole cluster's state into a file, while it runs",
-		Long: `Write one consistent view of everything the cluster keeps on disk, its keys and
-its settings into a file that proves itself whole when it is read. Any member
-can do it, also one that is cut off. Images and volumes are not in it.
+		Short: "Back up the state of the running cluster to a file",
+		Long: `Write a consistent snapshot of the cluster's objects, keys and settings to a file.
+The file has a checksum that is verified when it is read. Any member can write a
+backup, even one that is partitioned from the others. Images and volumes are not
+included.
 
-The file holds the cluster's private keys and all Secrets: it is made for its
-owner alone, keep it so. An existing file is not replaced.`,
+The file contains the cluster's private keys and all Secrets. Only its owner can
+read it; keep it that way. An existing file is not overwritten.`,
 		Example: `  sudo moot backup /srv/backup/moot-$(date +%F)
   sudo moot restore /srv/backup/moot-2026-11-24      # on a machine without a node`,
 		Args: cobra.ExactArgs(1),
@@ -35,7 +36,7 @@ owner alone, keep it so. An existing file is not replaced.`,
 			}
 			info, err := os.Stat(args[0])
 			if err != nil {
-				return fmt.Errorf("look at backup: %w", err)
+				return fmt.Errorf("read the size of the backup: %w", err)
 			}
 			fmt.Printf("wrote %d keys, %.1f MiB, as %s (%.1f MiB); it holds the cluster's keys: keep it safe\n",
 				s.Keys, float64(s.Bytes)/(1<<20), args[0], float64(info.Size())/(1<<20))
@@ -46,7 +47,7 @@ owner alone, keep it so. An existing file is not replaced.`,
 	return cmd
 }
 
-// writeProgress says every two seconds how much was written.
+// writeProgress returns a function that prints the bytes written, at most every two seconds.
 func writeProgress() func(int64) {
 	last := time.Now()
 	return func(n int64) {
@@ -62,21 +63,21 @@ func newRestore() *cobra.Command {
 	var living, dry, newKeys bool
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
-		Short: "Begin a new cluster from a backup, or bring one into the running cluster",
-		Long: `Begin a new cluster from a backup, in a data directory that holds no node; start
-it with moot up afterwards, and join other machines to it. Objects, kubeconfigs
-and service account tokens are as they were. Among members it is a new cluster:
-machines of the old one do not mix with it, and join again with an empty data
-directory. With --new-keys, no kubeconfig, certificate or token of before is good
-in it, for when somebody may have the old keys.
+		Short: "Create a new cluster from a backup, or restore into the running cluster",
+		Long: `Create a new cluster from a backup, in a data directory that holds no node. Then
+start it with moot up and join other machines to it. Objects are restored, and
+kubeconfigs and service account tokens stay valid. Machines of the old cluster
+cannot connect to the new one; they must join again with an empty data directory.
+With --new-keys, all earlier kubeconfigs, certificates and tokens stop working.
+Use it if someone else may have the old keys.
 
-With --into-living, bring the backup into the cluster that runs here, as new
-writes: what is missing is made again, what differs is put back as it was,
-nothing is removed. Nodes, endpoints and pods that have a controller belong to
-the machines of now and are left alone, as are claims and volumes that are bound
-to others by now.
+With --into-living, restore the backup into the cluster that runs here, as new
+writes. Missing objects are recreated, changed objects are reverted, and nothing
+is deleted. Nodes, endpoints and pods that have a controller are skipped, because
+they depend on the current machines. So are PersistentVolumeClaims and volumes
+that are now bound elsewhere.
 
-A file that is damaged or cut short is refused before anything is written.`,
+A damaged or truncated file is rejected before anything is written.`,
 		Example: `  sudo moot restore /srv/backup/moot-2026-11-24 && sudo moot up
   sudo moot restore --new-keys /srv/backup/moot-2026-11-24 && sudo moot up
   sudo moot restore /srv/backup/moot-2026-11-24 --into-living --dry-run
@@ -87,13 +88,13 @@ A file that is damaged or cut short is refused before anything is written.`,
 				return err
 			}
 			if living && newKeys {
-				return errors.New("--new-keys is for a new cluster, and does not go with --into-living")
+				return errors.New("--new-keys is for a new cluster and cannot be used with --into-living")
 			}
 			if living {
 				return opts.client().Restore(cmd.Context(), args[0], dry, func(text string) { fmt.Println(printable(text)) })
 			}
 			if dry {
-				return errors.New("--dry-run goes with --into-living")
+				return errors.New("--dry-run needs --into-living")
 			}
 			if err := opts.completeName(); err != nil {
 				return err
@@ -108,8 +109,8 @@ A file that is damaged or cut short is refused before anything is written.`,
 		},
 	}
 	opts.addSomeFlags(cmd.Flags(), "data-dir", "state-dir", "node-name")
-	cmd.Flags().BoolVar(&newKeys, "new-keys", false, "for a new cluster: make new authorities and a new key for service accounts")
-	cmd.Flags().BoolVar(&living, "into-living", false, "bring the backup into the cluster that runs here")
-	cmd.Flags().BoolVar(&dry, "dry-run", false, "with --into-living: count what would be written, write nothing")
+	cmd.Flags().BoolVar(&newKeys, "new-keys", false, "for a new cluster: create new CAs and a new service account key")
+	cmd.Flags().BoolVar(&living, "into-living", false, "restore into the cluster that runs on this machine")
+	cmd.Flags().BoolVar(&dry, "dry-run", false, "with --into-living: only count what would be written")
 	return cmd
 }

@@ -16,12 +16,11 @@ import (
 	"github.com/mootkube/moot/node/textfile"
 )
 
-// loadConfigFile sets every flag the command line did not from a YAML file
-// whose keys are the flags' names. A missing file is an error only when it
-// was asked for. The error names all that is wrong; what is right is set.
+// loadConfigFile reads a YAML file whose keys are flag names, and sets every flag that is not set
+// yet. A missing file is an error only if the user named it. It applies all valid settings and
+// returns the errors of all invalid ones.
 //
-// Values are taken as they are written, not as the types YAML sees in them: a
-// node may be called 007 or on.
+// Values are used as written, without YAML's type conversion, so a node may be named 007 or on.
 func loadConfigFile(flags *pflag.FlagSet, path string, asked bool) error {
 	text, err := textfile.Read(path)
 	if errors.Is(err, fs.ErrNotExist) && !asked {
@@ -39,7 +38,7 @@ func loadConfigFile(flags *pflag.FlagSet, path string, asked bool) error {
 	}
 	given := map[string]bool{}
 	flags.Visit(func(f *pflag.Flag) { given[f.Name] = true })
-	// A token file of the command line says what the token is, and goes first.
+	// A token file on the command line overrides a token in the file.
 	given["token"] = given["token"] || given["token-file"]
 	given["witness-token"] = given["witness-token"] || given["witness-token-file"]
 	known, lines := settingNames(), map[string]int{}
@@ -72,7 +71,7 @@ func loadConfigFile(flags *pflag.FlagSet, path string, asked bool) error {
 	return errors.Join(errs...)
 }
 
-// settingNames are the keys that a configuration file may have.
+// settingNames returns the keys that a configuration file may contain.
 func settingNames() map[string]bool {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	(&options{}).addFlags(flags)
@@ -81,14 +80,14 @@ func settingNames() map[string]bool {
 	return names
 }
 
-// setting is a line of the configuration file, with what belongs to it.
+// setting is one key of the configuration file and its value.
 type setting struct {
 	name  string
 	line  int
 	value *yaml.Node
 }
 
-// parseConfig returns the settings in text in their order.
+// parseConfig returns the settings in text, in order.
 func parseConfig(text string) ([]setting, error) {
 	decoder := yaml.NewDecoder(strings.NewReader(text))
 	var docs []yaml.Node
@@ -99,7 +98,7 @@ func parseConfig(text string) ([]setting, error) {
 			break
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%w%s", err, misleading(text))
+			return nil, fmt.Errorf("%w%s", err, whitespaceHint(text))
 		}
 		if !empty(doc) {
 			docs = append(docs, doc)
@@ -114,13 +113,13 @@ func parseConfig(text string) ([]setting, error) {
 	}
 	root := docs[0].Content[0]
 	if root.Kind != yaml.MappingNode {
-		return nil, fmt.Errorf("line %d: not a setting; write each on a line of its own, as name: value, with a space after the colon%s", root.Line, misleading(text))
+		return nil, fmt.Errorf("line %d: not a setting; write one per line, as name: value, with a space after the colon%s", root.Line, whitespaceHint(text))
 	}
 	var settings []setting
 	for i := 0; i < len(root.Content); i += 2 {
 		key, value := root.Content[i], root.Content[i+1]
 		settings = append(settings, setting{name: key.Value, line: key.Line, value: value})
-		// Finds anchors that contain themselves or grow without end.
+		// Decoding detects recursive anchors and unbounded expansion.
 		if err := value.Decode(new(any)); err != nil {
 			return nil, fmt.Errorf("line %d: %w", key.Line, err)
 		}
@@ -132,9 +131,9 @@ func empty(doc yaml.Node) bool {
 	return len(doc.Content) == 0 || doc.Content[0].ShortTag() == "!!null"
 }
 
-// misleading points at the first character that looks like a space and is none
-// to YAML.
-func misleading(text string) string {
+// whitespaceHint describes the first character that looks like a space but is not one in YAML. It
+// returns "" if there is none.
+func whitespaceHint(text string) string {
 	line := 0
 	for content := range strings.Lines(text) {
 		line++
@@ -150,8 +149,7 @@ func misleading(text string) string {
 	return ""
 }
 
-// scalars lists the values of a setting as they are written, or says on which
-// line there is none.
+// scalars returns the values of a setting as written. On error, line is that of the invalid value.
 func scalars(n *yaml.Node) (values []string, line int, err error) {
 	switch {
 	case n.Kind == yaml.AliasNode:
@@ -174,31 +172,31 @@ func scalars(n *yaml.Node) (values []string, line int, err error) {
 	return []string{text}, n.Line, nil
 }
 
-// setValues sets a flag to what the file has for it.
+// setValues sets a flag to the values from the file.
 func setValues(flags *pflag.FlagSet, name string, values []string) error {
 	flag := flags.Lookup(name)
 	kind := flag.Value.Type()
 	switch {
 	case len(values) == 0: // an empty list
 		return nil
-	case kind == addressType || kind == networkType: // one of each family
+	case kind == addressType || kind == networkType: // one per IP family
 		values = []string{strings.Join(values, ",")}
 	case kind == "stringArray" || kind == namesType || kind == poolType:
 	case len(values) > 1:
 		return fmt.Errorf("takes one value, the list has %d", len(values))
 	case kind == "bool":
-		values[0] = boolean(values[0])
+		values[0] = normalizeBool(values[0])
 	case kind == "int":
-		values[0] = integer(values[0])
+		values[0] = normalizeInt(values[0])
 	}
 	for _, value := range values {
 		err := flags.Set(name, value)
 		if _, ok := errors.AsType[*strconv.NumError](err); ok {
-			_ = flag.Value.Set(flag.DefValue) // it is 0 now, which would be reported as well
+			_ = flag.Value.Set(flag.DefValue) // the failed Set left 0, which would cause a second error
 			return fmt.Errorf("%q is not %s", value, map[string]string{"bool": "true or false", "int": "a whole number"}[kind])
 		}
 		if err != nil && kind == "duration" {
-			_ = flag.Value.Set(flag.DefValue) // likewise
+			_ = flag.Value.Set(flag.DefValue) // as above
 			return fmt.Errorf("%q is not a duration; write it with a unit, such as 30s", value)
 		}
 		if invalid, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
@@ -211,8 +209,8 @@ func setValues(flags *pflag.FlagSet, name string, values []string) error {
 	return nil
 }
 
-// boolean turns the words for true and false that YAML 1.1 has into those.
-func boolean(text string) string {
+// normalizeBool converts YAML 1.1's boolean words to true or false.
+func normalizeBool(text string) string {
 	switch strings.ToLower(text) {
 	case "y", "yes", "on":
 		return "true"
@@ -223,9 +221,9 @@ func boolean(text string) string {
 	}
 }
 
-// integer writes a whole number without exponent, fraction and leading zeros:
-// those would make it octal.
-func integer(text string) string {
+// normalizeInt rewrites a whole number without exponent, fraction or leading zeros, which would
+// make it octal.
+func normalizeInt(text string) string {
 	if f, err := strconv.ParseFloat(text, 64); err == nil && f == math.Trunc(f) {
 		return strconv.FormatFloat(f, 'f', 0, 64)
 	}

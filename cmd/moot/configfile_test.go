@@ -8,8 +8,8 @@ import (
 	"unicode/utf16"
 )
 
-// TestSettingsMeanWhatTheySay has the forms in which people write a setting.
-func TestSettingsMeanWhatTheySay(t *testing.T) {
+// TestSettingFormats covers the ways in which people write a setting.
+func TestSettingFormats(t *testing.T) {
 	name := func(o options) any { return o.NodeName }
 	port := func(o options) any { return o.Port }
 	xdp := func(o options) any { return o.ServiceXDP }
@@ -100,7 +100,7 @@ func TestFilesAsTheyAreSaved(t *testing.T) {
 	}
 }
 
-// TestSettingsRefused wants the line, and what to do about it.
+// TestSettingsRefused checks that each error gives the line and a fix.
 func TestSettingsRefused(t *testing.T) {
 	for file, want := range map[string]string{
 		"port: 1\nnode-name: a\nnode-name: b": `:3: node-name is set a second time, first on line 2`,
@@ -119,7 +119,7 @@ func TestSettingsRefused(t *testing.T) {
 		"cluster-cidr: [10.44.0.0/16, 'fd44::/48', 'fd45::/48']": `:1: cluster-cidr: `,
 		"port: 1\nnode-name:\u00a0n1":                            `line 2 has the character U+00A0, which only looks like a space`,
 		"kubelet-arg:\n\t- max-pods=50":                          `line 2 begins with a tab`,
-		"node-name=n1":                                           `line 1: not a setting; write each on a line of its own, as name: value`,
+		"node-name=n1":                                           `line 1: not a setting; write one per line, as name: value`,
 		"node-name:n1":                                           `line 1: not a setting`,
 		"node-name: caf\xe9":                                     `line 1: byte 0xe9 is not UTF-8 text`,
 		"load-balancer-pool: 192.0.2.60-192.0.2.50":              `:1: load-balancer-pool: "192.0.2.60-192.0.2.50": ends before it begins`,

@@ -20,13 +20,14 @@ func newConflicts() *cobra.Command {
 	var all, secrets bool
 	cmd := &cobra.Command{
 		Use:   "conflicts",
-		Short: "List what merges of concurrent changes did not keep",
-		Long: `List the fields and objects that lost when changes made on both sides of a cut
-were merged, oldest first: the newer write of a field stays, the older of two
-objects of one name does, and what was deleted stays deleted. What controllers
-observe and write anew, statuses and the pods of Services, is listed with --all
-only. -o json has all, and the values that were lost, whole. Values of Secrets are
-shown with --show-secrets only.`,
+		Short: "List the changes that were lost in merge conflicts",
+		Long: `List the fields and objects that were lost when changes from both sides of a
+partition were merged, oldest first. The newer write of a field wins, the older of
+two objects with the same name wins, and a deleted object stays deleted.
+
+Values that controllers rewrite by themselves, such as statuses and the endpoints
+of Services, are listed only with --all. -o json lists all conflicts with their
+complete values. Values of Secrets are shown only with --show-secrets.`,
 		Example: `  sudo moot conflicts
   sudo moot conflicts -o json | jq '.[] | {key, path, lost, kept}'`,
 		Args: cobra.NoArgs,
@@ -47,14 +48,14 @@ shown with --show-secrets only.`,
 			return printConflicts(os.Stdout, printable(list), all)
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "list also what controllers write anew by themselves")
-	cmd.Flags().BoolVar(&secrets, "show-secrets", false, "show the values of Secrets, too")
+	cmd.Flags().BoolVar(&all, "all", false, "also list values that controllers rewrite by themselves")
+	cmd.Flags().BoolVar(&secrets, "show-secrets", false, "show the values of Secrets")
 	opts.addSomeFlags(cmd.Flags(), "state-dir")
 	addOutputFlag(cmd.Flags(), &output)
 	return cmd
 }
 
-// printConflicts writes a table, and how many are left out of it.
+// printConflicts writes a table of conflicts and the number of omitted ones.
 func printConflicts(out io.Writer, list []node.Conflict, all bool) error {
 	shown := slices.DeleteFunc(slices.Clone(list), func(c node.Conflict) bool { return c.Observed && !all })
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
@@ -70,7 +71,7 @@ func printConflicts(out io.Writer, list []node.Conflict, all bool) error {
 		return err
 	}
 	if left := len(list) - len(shown); left > 0 {
-		fmt.Fprintf(out, "and %d of what controllers have written anew since (--all lists them)\n", left)
+		fmt.Fprintf(out, "and %d that controllers have rewritten since (--all lists them)\n", left)
 	}
 	return nil
 }
@@ -82,7 +83,7 @@ func orDash(s string) string {
 	return s
 }
 
-// shorten makes a value fit a table.
+// shorten truncates a value to fit a table column.
 func shorten(value json.RawMessage) string {
 	const fits = 40
 	switch text := []rune(string(value)); {

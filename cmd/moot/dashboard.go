@@ -40,14 +40,14 @@ func newDashboard() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "dashboard",
 		Short: "Show the cluster in a browser",
-		Long: `Show members, leader, replication, pods, Services and conflicts in a browser, live,
-until Ctrl+C. The page changes nothing in the cluster. It is served on this machine only,
-and its address holds a key.
+		Long: `Show members, leader, replication, pods, Services and conflicts live in a browser,
+until Ctrl+C. The page is read-only. It is served on this machine only, and its URL
+contains a secret key.
 
-It shows what the user of the kubeconfig may read, and says which rights are missing. When
-the node that answers dies, it goes on with another member.
+It shows what the kubeconfig's user may read, and names missing permissions. If the
+node that answers fails, it switches to another member.
 
-The kubeconfig is that of --kubeconfig, KUBECONFIG, ~/.kube/config, or this node's own.`,
+It uses the first kubeconfig of: --kubeconfig, KUBECONFIG, ~/.kube/config, this node's.`,
 		Example: `  sudo moot dashboard                            # on a node
   moot dashboard --kubeconfig cluster.yaml       # from elsewhere
   sudo moot dashboard --file cluster.html        # write the page as it is now to a file
@@ -66,9 +66,9 @@ The kubeconfig is that of --kubeconfig, KUBECONFIG, ~/.kube/config, or this node
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&o.kubeconfig, "kubeconfig", "", "which cluster, and as which user")
-	flags.StringVar(&o.context, "context", "", "context of the kubeconfig, if not its current one")
-	flags.Uint16Var(&o.port, "port", 0, "on 127.0.0.1; 0 takes a free one")
+	flags.StringVar(&o.kubeconfig, "kubeconfig", "", "kubeconfig file to use")
+	flags.StringVar(&o.context, "context", "", "kubeconfig context to use (default the current one)")
+	flags.Uint16Var(&o.port, "port", 0, "port on 127.0.0.1; 0 picks a free one")
 	flags.BoolVar(&o.noOpen, "no-open", false, "do not open a browser")
 	flags.StringVar(&o.file, "file", "", "write the page to this file instead of serving it")
 	return cmd
@@ -93,7 +93,7 @@ func (o *dashboardOptions) run(ctx context.Context) error {
 	}
 	chooser := access.chooser
 	if chooser == nil {
-		if config, other := throughMembers(access.config); config != nil && watcher.Switch(ctx, config) == nil {
+		if config, other := withFailover(access.config); config != nil && watcher.Switch(ctx, config) == nil {
 			chooser = other
 		}
 	}
@@ -104,10 +104,10 @@ func (o *dashboardOptions) run(ctx context.Context) error {
 	return o.serve(ctx, page, func(ctx context.Context) { watcher.Run(ctx, page) })
 }
 
-// access is how to reach a cluster, and what to call it.
+// access describes how to reach a cluster, and its title on the page.
 type access struct {
 	config           *rest.Config
-	chooser          *failover.Chooser // of a node's own kubeconfig
+	chooser          *failover.Chooser // set for a node's own kubeconfig
 	namespace, title string
 }
 
@@ -142,10 +142,10 @@ func (o *dashboardOptions) access() (access, error) {
 	return a, nil
 }
 
-// throughMembers returns a configuration that can go on with other members, once the chooser
-// has learned of them, for a kubeconfig that names one server by its address. It is nil for
-// other kubeconfigs: a DNS name leads to all members already.
-func throughMembers(config *rest.Config) (*rest.Config, *failover.Chooser) {
+// withFailover returns a configuration that fails over to other members once the chooser has
+// learned their addresses. It returns nil unless the kubeconfig names its server by IP address and
+// uses no proxy. A DNS name already resolves to all members.
+func withFailover(config *rest.Config) (*rest.Config, *failover.Chooser) {
 	first, err := netip.ParseAddrPort(strings.TrimPrefix(config.Host, "https://"))
 	if err != nil || usesProxy(config) {
 		return nil, nil
@@ -172,7 +172,7 @@ func usesProxy(config *rest.Config) bool {
 func (o *dashboardOptions) serve(ctx context.Context, page http.Handler, feed func(context.Context)) error {
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(int(o.port))))
 	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("port %d is in use: choose another with --port, or leave it out", o.port)
+		return fmt.Errorf("port %d is in use: choose another with --port, or omit the flag", o.port)
 	}
 	if err != nil {
 		return fmt.Errorf("serve the page: %w", err)
@@ -181,7 +181,7 @@ func (o *dashboardOptions) serve(ctx context.Context, page http.Handler, feed fu
 	server := &http.Server{Handler: behindKey(page, key, once), ReadHeaderTimeout: 5 * time.Second}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	context.AfterFunc(ctx, func() { _ = server.Close() }) // Serve tells
+	context.AfterFunc(ctx, func() { _ = server.Close() }) // Serve returns the result
 	fed := make(chan struct{})
 	go func() {
 		defer close(fed)
@@ -190,9 +190,9 @@ func (o *dashboardOptions) serve(ctx context.Context, page http.Handler, feed fu
 	address := "http://" + listener.Addr().String() + "/"
 	fmt.Printf("The dashboard is at %s%s/\n", address, key)
 	if !o.noOpen && openBrowser(address+once) {
-		fmt.Println("It opens in your browser. Ctrl+C ends it.")
+		fmt.Println("It opens in your browser. Press Ctrl+C to stop.")
 	} else {
-		fmt.Println("Open it in a browser on this machine. Ctrl+C ends it.")
+		fmt.Println("Open it in a browser on this machine. Press Ctrl+C to stop.")
 	}
 	err = server.Serve(listener)
 	cancel()
@@ -203,9 +203,9 @@ func (o *dashboardOptions) serve(ctx context.Context, page http.Handler, feed fu
 	return nil
 }
 
-// behindKey serves the page below /key/: other users of this machine, and its pods on the
-// host's network, reach the port as well. The path /once leads there a single time. It is
-// for the browser's command line, which other users can read.
+// behindKey serves the page under /key/, because other users and hostNetwork pods on this machine
+// can reach the port too. The path /once redirects there a single time. It is used on the browser's
+// command line, which other users can read.
 func behindKey(page http.Handler, key, once string) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/"+key+"/", http.StripPrefix("/"+key, page))
@@ -220,14 +220,14 @@ func behindKey(page http.Handler, key, once string) http.Handler {
 	return mux
 }
 
-// openBrowser reports whether this user has a desktop whose browser was asked to open an
-// address. Root's browser would run without protection.
+// openBrowser opens an address in the user's desktop browser and reports whether it tried. It
+// refuses as root, whose browser would run without a sandbox.
 func openBrowser(address string) bool {
 	if os.Geteuid() == 0 || os.Getenv("DISPLAY") == "" && os.Getenv("WAYLAND_DISPLAY") == "" {
 		return false
 	}
 	opener := exec.Command("xdg-open", address)
-	opener.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Ctrl+C does not end the browser
+	opener.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // so that Ctrl+C does not kill the browser
 	if err := opener.Start(); err != nil {
 		return false
 	}

@@ -46,7 +46,7 @@ func TestDashboardKey(t *testing.T) {
 	}
 }
 
-// The server ends with its context, and has the feed end before.
+// The server stops with its context, and waits for the feed to stop.
 func TestDashboardEnds(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	o := dashboardOptions{noOpen: true}
@@ -73,7 +73,7 @@ func TestDashboardPortInUse(t *testing.T) {
 	}
 }
 
-// A kubeconfig names the cluster, the user's namespace, and what is wrong with it.
+// The kubeconfig supplies the cluster name and the user's namespace. Its errors are reported.
 func TestDashboardKubeconfig(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "config")
 	if err := os.WriteFile(path, []byte(`{"apiVersion": "v1", "kind": "Config", "current-context": "one",
@@ -100,8 +100,8 @@ func TestDashboardKubeconfig(t *testing.T) {
 	}
 }
 
-// A kubeconfig with the address of one member leads to the others when it has gone.
-func TestDashboardGoesOnWithOtherMembers(t *testing.T) {
+// A kubeconfig with one member's address fails over to the others when that member is gone.
+func TestDashboardFailsOver(t *testing.T) {
 	var asked string
 	serve := func(name string) (*httptest.Server, netip.AddrPort) {
 		s := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { asked = name }))
@@ -112,10 +112,10 @@ func TestDashboardGoesOnWithOtherMembers(t *testing.T) {
 	second, secondAddr := serve("second")
 	config := &rest.Config{Host: first.URL}
 	config.CAData = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: second.Certificate().Raw})
-	if other, _ := throughMembers(&rest.Config{Host: "https://api.example.org:6443"}); other != nil {
+	if other, _ := withFailover(&rest.Config{Host: "https://api.example.org:6443"}); other != nil {
 		t.Error("a name is taken for a member's address")
 	}
-	config, chooser := throughMembers(config)
+	config, chooser := withFailover(config)
 	client, err := rest.HTTPClientFor(config)
 	if err != nil {
 		t.Fatal(err)

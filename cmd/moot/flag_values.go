@@ -9,7 +9,7 @@ import (
 	"github.com/mootkube/moot/node/join"
 )
 
-// What pflag and the configuration file call the kinds of values here.
+// Type names of the flag values. The help shows them, and setValues selects by them.
 const (
 	addressType = "address"
 	networkType = "network"
@@ -17,7 +17,7 @@ const (
 	poolType    = "addresses"
 )
 
-// addrsValue is a flag for an IP address, or one of each family.
+// addrsValue is a flag for one IP address, or one per IP family.
 type addrsValue struct{ first, second *netip.Addr }
 
 func (v *addrsValue) Type() string { return addressType }
@@ -49,7 +49,7 @@ func (v *addrsValue) Set(s string) error {
 	return nil
 }
 
-// networksValue is a flag for an IP network, or one of each family.
+// networksValue is a flag for one IP network, or one per IP family.
 type networksValue struct{ networks *join.Networks }
 
 func (v *networksValue) Type() string { return networkType }
@@ -70,7 +70,7 @@ func (v *networksValue) Set(s string) error {
 	return nil
 }
 
-// namesValue is a flag for any number of names, repeated or with commas between.
+// namesValue is a flag for a list of names. It can be repeated or comma-separated.
 type namesValue struct{ names *[]string }
 
 func (v *namesValue) Type() string { return namesType }

@@ -19,7 +19,8 @@ import (
 
 const defaultConfigFile = "/etc/moot/config.yaml"
 
-// options are the settings of a node as the command line and the file give them.
+// options holds a node's settings from the command line, the environment and the configuration
+// file.
 type options struct {
 	node.Config
 	configFile       string
@@ -29,52 +30,53 @@ type options struct {
 	logFormat        string
 }
 
+// addFlags defines all settings of a node. Each flag is also a key of the configuration file.
 func (o *options) addFlags(flags *pflag.FlagSet) {
-	flags.StringVar(&o.configFile, "config", defaultConfigFile, "file with the same settings as these flags, in YAML")
-	flags.StringVar(&o.DataDir, "data-dir", o.DataDir, "directory of all that must survive a reboot")
-	flags.StringVar(&o.StateDir, "state-dir", o.StateDir, "directory of sockets and run state, on a file system that a reboot clears")
-	flags.StringVar(&o.NodeName, "node-name", o.NodeName, "name of this node (default the host's name)")
-	flags.Var(&addrsValue{&o.NodeIP, &o.NodeIP2}, "node-ip", "address other machines reach this one at, or one of each family with a comma (default those of the default routes)")
-	flags.Var(&networksValue{&o.ClusterCIDR}, "cluster-cidr", "network that pods get their addresses from, or one of each family with a comma")
-	flags.Var(&networksValue{&o.ServiceCIDR}, "service-cidr", "network that Services get their addresses from, likewise")
-	flags.Var(&o.ServiceProxy, "service-proxy", "what serves Services here: auto (ebpf where the kernel can, else kube-proxy), ebpf, nftables, iptables, or none (something you install yourself)")
-	flags.BoolVar(&o.ServiceXDP, "service-xdp", o.ServiceXDP, "with eBPF, have network drivers that run XDP programs lead packets from outside on; some interrupt the link for it, or give up offloads")
-	flags.BoolVar(&o.NetworkPolicy, "network-policy", o.NetworkPolicy, "have NetworkPolicies hold for the pods of this node; false where another program does it, such as Calico or Cilium")
-	flags.Var(&o.PodSecurity, "pod-security", "Pod Security level of new namespaces that name none, in the whole cluster: privileged, baseline or restricted (default as the cluster has it, privileged at first)")
-	flags.Var(&o.LoadBalancer, "load-balancer", "what LoadBalancer Services get from this node: nodes (its addresses, as far as the ports are free), none (for another controller, such as MetalLB), or auto (none with a cloud provider, unless load-balancer-pool is set; else nodes)")
-	flags.Var(&o.LoadBalancerPool, "load-balancer-pool", "free addresses of this node's network that LoadBalancer Services get in place of nodes' own, such as 192.0.2.50-192.0.2.60 or 192.0.2.48/28; the same on all nodes of that network")
-	flags.Var(&o.CloudProvider, "cloud-provider", "who gives this node its provider ID, zone and addresses: none (the node itself) or external (a cloud controller manager that you install; a new node takes no pods before that has completed it)")
-	flags.Var(&o.Network, "network", "how pods of different nodes reach each other: auto (routes on one link, else VXLAN), vxlan, or none (install a CNI plugin yourself)")
-	flags.Var(&o.Encryption, "encryption", "what is encrypted between nodes that both can: pods, all traffic of pods; all, also that of the hosts and of hostNetwork pods; auto, as pods, but on upgraded nodes not to nodes' own addresses; none")
-	flags.IntVar(&o.EncryptionPort, "encryption-port", o.EncryptionPort, "UDP port of this node for encrypted packets")
-	flags.IntVar(&o.OverlayPort, "overlay-port", o.OverlayPort, "UDP port of the VXLAN overlay, the same on all nodes")
+	flags.StringVar(&o.configFile, "config", defaultConfigFile, "YAML file with the same settings as these flags")
+	flags.StringVar(&o.DataDir, "data-dir", o.DataDir, "directory for data that must survive a reboot")
+	flags.StringVar(&o.StateDir, "state-dir", o.StateDir, "directory for sockets and runtime state, on a file system that a reboot clears")
+	flags.StringVar(&o.NodeName, "node-name", o.NodeName, "name of this node (default the host name)")
+	flags.Var(&addrsValue{&o.NodeIP, &o.NodeIP2}, "node-ip", "address at which other machines reach this node; for dual stack, IPv4 and IPv6 separated by a comma (default the addresses of the default routes)")
+	flags.Var(&networksValue{&o.ClusterCIDR}, "cluster-cidr", "network for pod addresses; for dual stack, IPv4 and IPv6 separated by a comma")
+	flags.Var(&networksValue{&o.ServiceCIDR}, "service-cidr", "network for Service addresses; for dual stack, IPv4 and IPv6 separated by a comma")
+	flags.Var(&o.ServiceProxy, "service-proxy", "Service implementation on this node: auto (ebpf if the kernel supports it, else kube-proxy), ebpf, nftables, iptables, or none (install your own)")
+	flags.BoolVar(&o.ServiceXDP, "service-xdp", o.ServiceXDP, "with eBPF, forward external Service traffic in the network driver (XDP); some drivers reset the link or disable offloads")
+	flags.BoolVar(&o.NetworkPolicy, "network-policy", o.NetworkPolicy, "enforce NetworkPolicies for this node's pods; set to false if another program such as Calico or Cilium does")
+	flags.Var(&o.PodSecurity, "pod-security", "cluster-wide Pod Security level for new namespaces that specify none: privileged, baseline or restricted (default the cluster's current level, initially privileged)")
+	flags.Var(&o.LoadBalancer, "load-balancer", "addresses for LoadBalancer Services: nodes (this node's addresses, if the ports are free), none (leave them to another controller, such as MetalLB), or auto (none with a cloud provider and no load-balancer-pool, else nodes)")
+	flags.Var(&o.LoadBalancerPool, "load-balancer-pool", "unused addresses in this node's network to assign to LoadBalancer Services instead of node addresses, such as 192.0.2.50-192.0.2.60 or 192.0.2.48/28; must be the same on all nodes in that network")
+	flags.Var(&o.CloudProvider, "cloud-provider", "who sets this node's provider ID, zone and addresses: none (the node itself) or external (a cloud controller manager that you install; a new node gets no pods until that has initialized it)")
+	flags.Var(&o.Network, "network", "how pods on different nodes reach each other: auto (direct routes on the same link, else VXLAN), vxlan, or none (install your own CNI plugin)")
+	flags.Var(&o.Encryption, "encryption", "traffic to encrypt between nodes that both support it: pods (all pod traffic), all (also traffic of hosts and hostNetwork pods), auto (like pods, but on upgraded nodes not traffic to node addresses), or none")
+	flags.IntVar(&o.EncryptionPort, "encryption-port", o.EncryptionPort, "this node's UDP port for encrypted traffic")
+	flags.IntVar(&o.OverlayPort, "overlay-port", o.OverlayPort, "UDP port of the VXLAN overlay; must be the same on all nodes")
 	flags.StringVar(&o.ClusterDomain, "cluster-domain", o.ClusterDomain, "DNS domain of the cluster")
-	flags.IntVar(&o.Port, "port", o.Port, "TCP and UDP port of all traffic between members")
-	flags.StringVar(&o.Join, "join", o.Join, "member of the cluster to join, host:port; also MOOT_JOIN")
-	flags.StringVar(&o.Token, "token", o.Token, "token to join with, from moot token create; also MOOT_TOKEN")
-	flags.StringVar(&o.tokenFile, "token-file", o.tokenFile, "file with the token, or - for standard input: unlike --token it shows in no process list and no log of sudo")
-	flags.Var(&o.RunOnce.TieBreaker, "tie-breaker", "which half runs StatefulSets and Jobs when the cluster splits evenly: leader, witness, node:NAME or none; the same on all nodes (default witness if one is set, else leader)")
+	flags.IntVar(&o.Port, "port", o.Port, "TCP and UDP port for all traffic between members")
+	flags.StringVar(&o.Join, "join", o.Join, "host:port of a member of the cluster to join; also MOOT_JOIN")
+	flags.StringVar(&o.Token, "token", o.Token, "join token from moot token create; also MOOT_TOKEN")
+	flags.StringVar(&o.tokenFile, "token-file", o.tokenFile, "file with the join token, or - for standard input; unlike --token, this keeps it out of the process list and sudo's log")
+	flags.Var(&o.RunOnce.TieBreaker, "tie-breaker", "which half runs StatefulSets and Jobs when the cluster splits evenly: leader, witness, node:NAME or none; must be the same on all nodes (default witness if one is set, else leader)")
 	flags.StringVar(&o.RunOnce.Witness, "witness", o.RunOnce.Witness, "machine outside the cluster that runs moot witness, HOST or HOST:PORT")
 	flags.StringVar(&o.RunOnce.WitnessToken, "witness-token", o.RunOnce.WitnessToken, "token that moot witness prints")
 	flags.StringVar(&o.witnessTokenFile, "witness-token-file", o.witnessTokenFile, "file with the witness's token")
-	flags.DurationVar(&o.RunOnce.Lease, "run-lease", o.RunOnce.Lease, "how long StatefulSets and Jobs run on here without contact with the primary side; other nodes wait that long before they replace them")
+	flags.DurationVar(&o.RunOnce.Lease, "run-lease", o.RunOnce.Lease, "how long StatefulSets and Jobs keep running here without contact with the primary side; other nodes wait that long before they replace them")
 	flags.Var(&o.RunOnce.FenceReset, "fence-reset", "what happens if a pod that must not run twice cannot be killed: off (nothing), reboot, or a watchdog device such as /dev/watchdog, which also resets this machine if the fence dies")
 	flags.IntVar(&o.APIPort, "api-port", o.APIPort, "TCP port of the Kubernetes API")
-	flags.Var(&namesValue{&o.TLSSANs}, "tls-san", "further names and addresses for the API's certificate; a DNS name given to one node is in the certificates of all")
-	flags.StringVar(&o.CgroupRoot, "cgroup-root", o.CgroupRoot, "cgroup that pods' cgroups are made under (default the root)")
-	flags.StringVar(&o.CgroupDriver, "cgroup-driver", o.CgroupDriver, "who makes pods' cgroups: cgroupfs, systemd, or auto")
-	flags.StringVar(&o.RuntimeEndpoint, "container-runtime-endpoint", o.RuntimeEndpoint, "socket of a container runtime that you run yourself, such as unix:///run/containerd/containerd.sock (default containerd inside this daemon)")
-	flags.StringVar(&o.RegistryDir, "registry-dir", o.RegistryDir, "mirrors and CAs of image registries, as containerd's certs.d")
-	flags.StringArrayVar(&o.APIServerArgs, "apiserver-arg", nil, "extra flag of kube-apiserver, key=value; may be repeated")
-	flags.StringArrayVar(&o.ControllerArgs, "controller-arg", nil, "extra flag of kube-controller-manager, key=value; may be repeated")
-	flags.StringArrayVar(&o.SchedulerArgs, "scheduler-arg", nil, "extra flag of kube-scheduler, key=value; may be repeated")
-	flags.StringArrayVar(&o.KubeletArgs, "kubelet-arg", nil, "extra flag of kubelet, key=value; may be repeated")
-	flags.StringVar(&o.logLevel, "log-level", "warn", "least level that is logged: debug, info, warn, error")
-	flags.StringVar(&o.logFormat, "log-format", "text", "text or json")
+	flags.Var(&namesValue{&o.TLSSANs}, "tls-san", "extra names and addresses for the API certificate; a DNS name set on one node is added to the certificates of all nodes")
+	flags.StringVar(&o.CgroupRoot, "cgroup-root", o.CgroupRoot, "parent cgroup of all pods (default the root cgroup)")
+	flags.StringVar(&o.CgroupDriver, "cgroup-driver", o.CgroupDriver, "cgroup driver for pods: cgroupfs, systemd, or auto")
+	flags.StringVar(&o.RuntimeEndpoint, "container-runtime-endpoint", o.RuntimeEndpoint, "socket of an external container runtime, such as unix:///run/containerd/containerd.sock (default the embedded containerd)")
+	flags.StringVar(&o.RegistryDir, "registry-dir", o.RegistryDir, "directory with mirrors and CAs of image registries, in containerd's certs.d format")
+	flags.StringArrayVar(&o.APIServerArgs, "apiserver-arg", nil, "extra flag for kube-apiserver, key=value; may be repeated")
+	flags.StringArrayVar(&o.ControllerArgs, "controller-arg", nil, "extra flag for kube-controller-manager, key=value; may be repeated")
+	flags.StringArrayVar(&o.SchedulerArgs, "scheduler-arg", nil, "extra flag for kube-scheduler, key=value; may be repeated")
+	flags.StringArrayVar(&o.KubeletArgs, "kubelet-arg", nil, "extra flag for the kubelet, key=value; may be repeated")
+	flags.StringVar(&o.logLevel, "log-level", "warn", "minimum log level: debug, info, warn or error")
+	flags.StringVar(&o.logFormat, "log-format", "text", "log format: text or json")
 }
 
-// addSomeFlags is addFlags for a command that uses a few of the settings: the
-// file may hold all of them, --help shows the few.
+// addSomeFlags is addFlags for a command that uses only a few settings. It accepts all of them,
+// because the configuration file may contain them, but --help lists only those in shown.
 func (o *options) addSomeFlags(flags *pflag.FlagSet, shown ...string) {
 	o.addFlags(flags)
 	flags.VisitAll(func(f *pflag.Flag) {
@@ -82,9 +84,8 @@ func (o *options) addSomeFlags(flags *pflag.FlagSet, shown ...string) {
 	})
 }
 
-// settle reads the settings of a node from everywhere and says all that is wrong
-// with them; see [node.Config.Settle]. The token is no longer among the process's
-// arguments afterwards.
+// settle loads a node's settings from all sources and returns all their errors; see
+// [node.Config.Settle]. It also erases tokens from the process's arguments.
 func (o *options) settle(ctx context.Context, flags *pflag.FlagSet) (*slog.Logger, error) {
 	o.Token = hideToken(os.Args, o.Token)
 	o.RunOnce.WitnessToken = hideFlag(os.Args, "--witness-token", o.RunOnce.WitnessToken)
@@ -96,8 +97,8 @@ func (o *options) settle(ctx context.Context, flags *pflag.FlagSet) (*slog.Logge
 	return log, errors.Join(loadErr, logErr, o.loadToken(), o.loadWitnessToken(), o.Settle(ctx, log))
 }
 
-// load adds the settings of the environment and then those of the file to those
-// of the command line, which goes first.
+// load fills in settings from the environment and the configuration file. The command line takes
+// precedence, then the environment.
 func (o *options) load(flags *pflag.FlagSet) error {
 	for _, v := range []struct{ env, flag string }{{"MOOT_JOIN", "join"}, {"MOOT_TOKEN", "token"}} {
 		value := os.Getenv(v.env)
@@ -109,15 +110,14 @@ func (o *options) load(flags *pflag.FlagSet) error {
 				return fmt.Errorf("%s: %w", v.env, err)
 			}
 		}
-		if err := os.Unsetenv(v.env); err != nil { // nothing this process starts is to inherit it
+		if err := os.Unsetenv(v.env); err != nil { // child processes must not inherit it
 			return fmt.Errorf("%s: %w", v.env, err)
 		}
 	}
 	return loadConfigFile(flags, o.configFile, flags.Changed("config"))
 }
 
-// loadToken reads the token's file unless the token itself was given. A member
-// needs none.
+// loadToken reads the token file unless the token was set directly. A member needs no token.
 func (o *options) loadToken() error {
 	if o.IsMember() {
 		return nil
@@ -131,14 +131,14 @@ func (o *options) loadToken() error {
 	}
 	switch {
 	case o.Join != "" && o.Token == "":
-		return errors.New("--join needs a token: run `sudo moot token create` on a member, and give what it prints in a file, with --token-file")
+		return errors.New("--join needs a token: run `sudo moot token create` on a member, and pass the token with --token-file")
 	case o.Join == "" && o.Token != "":
-		return errors.New("--token goes with --join HOST:PORT, a member of the cluster to join")
+		return errors.New("--token needs --join HOST:PORT, a member of the cluster to join")
 	}
 	return nil
 }
 
-// loadWitnessToken reads the file unless the token itself was given.
+// loadWitnessToken reads the witness token file unless the token was set directly.
 func (o *options) loadWitnessToken() (err error) {
 	if o.RunOnce.WitnessToken != "" || o.witnessTokenFile == "" {
 		return nil
@@ -175,16 +175,16 @@ func readToken(path string, stdin *os.File) (string, error) {
 	return token.Text(), nil
 }
 
-// isTerminal says whether reading would wait for somebody to type. /dev/null counts, too.
+// isTerminal reports whether file is a character device, such as a terminal or /dev/null.
 func isTerminal(file *os.File) bool {
 	info, err := file.Stat()
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// client asks the daemon on this machine.
+// client returns a client for the daemon on this machine.
 func (o *options) client() node.Client { return node.Client{Socket: o.StatusSocket()} }
 
-// completeName fills in the host's name where no address is needed.
+// completeName fills in the node name for commands that need no node address.
 func (o *options) completeName() error {
 	ip := o.NodeIP
 	o.NodeIP = netip.IPv4Unspecified()
@@ -193,12 +193,12 @@ func (o *options) completeName() error {
 }
 
 func addOutputFlag(flags *pflag.FlagSet, output *string) {
-	flags.StringVarP(output, "output", "o", "", "json for a machine to read")
+	flags.StringVarP(output, "output", "o", "", "output format: json")
 }
 
 func checkOutput(output string) error {
 	if output != "" && output != "json" {
-		return fmt.Errorf("-o %q: must be json, or left out", output)
+		return fmt.Errorf("-o %q: must be json or omitted", output)
 	}
 	return nil
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/mootkube/moot/node"
 )
 
-// load reads the settings of a command line over a file.
+// load reads settings from a command line and a configuration file.
 func load(t *testing.T, file string, args ...string) (options, error) {
 	t.Helper()
 	dir := t.TempDir()
@@ -46,7 +46,7 @@ func TestNumbersInTheFileStayAsTheyAre(t *testing.T) {
 	}
 }
 
-func TestTokenOfTheCommandLineGoesFirst(t *testing.T) {
+func TestCommandLineTokenTakesPrecedence(t *testing.T) {
 	token := filepath.Join(t.TempDir(), "token")
 	if err := os.WriteFile(token, []byte("\ufeff\""+testToken+"\" \r\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -97,8 +97,7 @@ func TestReadToken(t *testing.T) {
 	}
 }
 
-// TestSettle has the mistakes that only the command line knows of beside those
-// that the node finds.
+// TestSettle checks that errors from the command line and from the node are reported together.
 func TestSettle(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "config.yaml")
 	if err := os.WriteFile(path, []byte("node-name: N 1\nlog-level: loud\nport: x\ndata-dir: "+t.TempDir()+"\n"), 0o600); err != nil {

@@ -7,17 +7,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// askingHelp returns args, and only the command and --help when --help is among
-// them. Left to itself, cobra stops at the first mistake before it, and takes it
-// for the value of a flag that wants one: moot up --cgroup-root --help would
-// start a node.
-func askingHelp(root *cobra.Command, args []string) []string {
+// helpArgs reduces args to the command and --help if they contain --help, and otherwise returns
+// them unchanged. Without this, cobra stops at an earlier mistake, or takes --help as the value of
+// a flag: moot up --cgroup-root --help would start a node.
+func helpArgs(root *cobra.Command, args []string) []string {
 	if len(args) > 0 && strings.HasPrefix(args[0], cobra.ShellCompRequestCmd) {
-		return args // a shell asks what may follow
+		return args // shell completion
 	}
 	cmd, asked := root, false
 	for _, arg := range args {
-		if arg == "--" || cmd.DisableFlagParsing { // kubectl has help of its own
+		if arg == "--" || cmd.DisableFlagParsing { // kubectl has its own help
 			break
 		}
 		asked = asked || slices.Contains([]string{"--help", "-help", "-h", "--help=true"}, arg)

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// harmless is the command line in which nothing acts: what would run is an error.
+// harmless returns the root command with every action replaced by an error.
 func harmless(t *testing.T) *cobra.Command {
 	t.Helper()
 	root := newRoot()
@@ -45,7 +45,7 @@ func TestHelpStartsNothing(t *testing.T) {
 		var out bytes.Buffer
 		root.SetOut(&out)
 		args := strings.Fields(line)
-		root.SetArgs(askingHelp(root, args))
+		root.SetArgs(helpArgs(root, args))
 		if err := root.ExecuteContext(t.Context()); err != nil {
 			t.Errorf("%s: %v", line, err)
 		}
@@ -55,7 +55,7 @@ func TestHelpStartsNothing(t *testing.T) {
 		}
 	}
 	for _, line := range []string{"up", "status -o json", "kubectl get --help", "restore -- --help", "__complete up --help x"} {
-		if args := strings.Fields(line); !slices.Equal(askingHelp(newRoot(), args), args) {
+		if args := strings.Fields(line); !slices.Equal(helpArgs(newRoot(), args), args) {
 			t.Errorf("%s: changed", line)
 		}
 	}

@@ -5,14 +5,13 @@ import (
 	"unsafe"
 )
 
-// hideToken is [hideFlag] for the token to join with.
+// hideToken is [hideFlag] for the join token.
 func hideToken(args []string, token string) string { return hideFlag(args, "--token", token) }
 
-// hideFlag overwrites the values of a flag in the arguments of this process,
-// which everyone on the machine may read, and returns a copy of token. The
-// arguments must be the process's own: the runtime lets their strings, and those
-// that were parsed out of them, point to the very memory that the kernel shows.
-// So nothing else is written to, whatever it has in common with a token.
+// hideFlag overwrites the values of a flag in this process's arguments, which every user on the
+// machine can read, and returns a copy of token. args must be os.Args: its strings, and substrings
+// parsed from them, point to the memory that the kernel shows in /proc. Only that memory is
+// overwritten, never another string with the same content.
 func hideFlag(args []string, flag, token string) string {
 	kept := strings.Clone(token)
 	for i, arg := range args {

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// TestHideToken runs itself with a secret, as only the arguments that the kernel
-// gave may be written to. Another argument has it as a part.
+// TestHideToken re-executes itself with a secret, because only arguments from the kernel are
+// writable. Another argument contains the secret as a substring.
 func TestHideToken(t *testing.T) {
 	const secret, env = "0a1b2c", "MOOT_TEST_HIDE"
 	for _, form := range [][]string{{"--token=" + secret}, {"--token", secret}} {

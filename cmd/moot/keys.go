@@ -31,17 +31,17 @@ func newKeysRotate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rotate",
 		Short: "Replace the members' keys, or with --all every key, while pods keep running",
-		Long: `Replace the members' authority and certificates, the gossip key and the WireGuard
-keys. Join tokens stop working. Kubeconfigs and service account tokens stay valid.
+		Long: `Replace the members' CA and certificates, the gossip key and the WireGuard keys.
+Join tokens stop working. Kubeconfigs and service account tokens stay valid.
 
---all also replaces the Kubernetes authorities and the service account key. Use it
-after a machine, a backup or a kubeconfig was lost. Each daemon restarts three times,
+--all also replaces the Kubernetes CAs and the service account key. Use it after
+a machine, a backup or a kubeconfig was lost. Each daemon restarts three times,
 one at a time, while the others serve; pods keep running and get new tokens. Each
 node's kubeconfig is renewed. Copies of it, and all other certificates and tokens
 that were issued before, stop working.
 
 All members first accept the new keys, then use them, then drop the old ones. A member
-that is down holds the rotation up until it is back or removed. Every member gets the
+that is down blocks the rotation until it is back or removed. Every member gets the
 new keys, so remove a lost machine first (moot remove).`,
 		Example: `  sudo moot keys rotate
   sudo moot remove stolen && sudo moot keys rotate --all
@@ -70,8 +70,8 @@ new keys, so remove a lost machine first (moot remove).`,
 		},
 	}
 	opts.addSomeFlags(cmd.Flags(), "state-dir")
-	cmd.Flags().BoolVar(&wait, "wait", true, "wait until the rotation has ended; it goes on without")
-	cmd.Flags().BoolVar(&all, "all", false, "also replace the Kubernetes authorities and the service account key")
+	cmd.Flags().BoolVar(&wait, "wait", true, "wait for the rotation to finish; with false it continues in the background")
+	cmd.Flags().BoolVar(&all, "all", false, "also replace the Kubernetes CAs and the service account key")
 	cmd.Flags().DurationVar(&grace, "grace", rotation.DefaultGrace, "with --all: how long old kubeconfigs and tokens still work after all nodes use the new keys")
 	return cmd
 }
@@ -84,39 +84,39 @@ const (
 // waitForRotation prints the rotation's progress until it ends.
 func waitForRotation(ctx context.Context, client node.Client, began rotation.Status) error {
 	line, last := rotationLine(began), ""
-	told, answered := time.Now(), time.Now()
+	lastPrinted, answered := time.Now(), time.Now()
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
 	for latest := began; ; {
-		if line != last || time.Since(told) >= repeatProgress {
+		if line != last || time.Since(lastPrinted) >= repeatProgress {
 			fmt.Fprintln(os.Stderr, printable(line))
-			last, told = line, time.Now()
+			last, lastPrinted = line, time.Now()
 		}
 		if latest.ID != began.ID || latest.Stage == rotation.StageDone {
-			fmt.Println("rotated; join tokens made before are useless now")
+			fmt.Println("rotated; earlier join tokens no longer work")
 			printAffected(latest)
 			return nil
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("stopped waiting; the rotation goes on, see moot keys status: %w", context.Cause(ctx))
+			return fmt.Errorf("stopped waiting; the rotation continues, see moot keys status: %w", context.Cause(ctx))
 		case <-tick.C:
 		}
 		s, err := client.Rotation(ctx)
 		switch {
 		case err != nil && (!began.All || time.Since(answered) > restartWithin):
-			return fmt.Errorf("stopped waiting; the rotation goes on, see moot keys status: %w", err)
+			return fmt.Errorf("stopped waiting; the rotation continues, see moot keys status: %w", err)
 		case err != nil:
 			line = "waiting for this node's daemon to restart"
 		case began.All && s.ID != began.ID:
-			return errors.New("another rotation was started and took this one's place; see moot keys status")
+			return errors.New("another rotation replaced this one; see moot keys status")
 		default:
 			line, answered, latest = rotationLine(s), time.Now(), s
 		}
 	}
 }
 
-// printAffected says what a full rotation leaves to the administrator.
+// printAffected prints what the administrator must do after a full rotation.
 func printAffected(s rotation.Status) {
 	if !s.All {
 		return
@@ -140,7 +140,7 @@ func newKeysStatus() *cobra.Command {
 	var output string
 	cmd := &cobra.Command{
 		Use:     "status",
-		Short:   "Show how far the last rotation is",
+		Short:   "Show the progress of the last rotation",
 		Example: "  sudo moot keys status\n  sudo moot keys status -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -172,15 +172,15 @@ func printRotation(s rotation.Status) {
 		fmt.Println("no rotation yet")
 		return
 	}
-	fmt.Printf("%s; begun %s by %s\n", rotationLine(s), s.Started.Local().Format(time.DateTime), s.By)
+	fmt.Printf("%s; started %s by %s\n", rotationLine(s), s.Started.Local().Format(time.DateTime), s.By)
 	printAffected(s)
 }
 
 func rotationLine(s rotation.Status) string {
 	line := map[rotation.Stage]string{
-		rotation.StageTrust: "stage 1 of 3: members learn to accept the new keys",
+		rotation.StageTrust: "stage 1 of 3: members start to accept the new keys",
 		rotation.StageIssue: "stage 2 of 3: members change to the new keys",
-		rotation.StageDrop:  "stage 3 of 3: members forget the old keys",
+		rotation.StageDrop:  "stage 3 of 3: members drop the old keys",
 		rotation.StageDone:  "all members use the new keys alone",
 	}[s.Stage]
 	switch {
@@ -189,7 +189,7 @@ func rotationLine(s rotation.Status) string {
 	case len(s.Waiting) > 0:
 		line += ", waiting for " + strings.Join(s.Waiting, ", ")
 	case s.Problem != "":
-		line += "; cannot go on, trying again: " + s.Problem
+		line += "; blocked, retrying: " + s.Problem
 	case s.Stage == rotation.StageIssue && !s.GraceEnds.IsZero():
 		line = "stage 2 of 3 is complete: clients have until " + s.GraceEnds.Local().Format(time.DateTime) + " to change to the new keys"
 	}

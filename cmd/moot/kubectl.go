@@ -31,17 +31,17 @@ func newKubectl() *cobra.Command {
 	return &cobra.Command{
 		Use:   "kubectl [ARGS...]",
 		Short: "Run the embedded kubectl against this cluster",
-		Long: `Run the embedded kubectl. Without --kubeconfig or KUBECONFIG it uses this
-node's own administrator kubeconfig, written by moot up. With that it works as long
-as any member does: while this node's API does not answer, it goes to another's and
-says so on the standard error. With --server or another kubeconfig it is plain kubectl.`,
+		Long: `Run the embedded kubectl. Without --kubeconfig or KUBECONFIG it uses this node's
+admin kubeconfig, which moot up writes. It then works as long as any member does:
+if this node's API does not answer, it uses another member's and says so on standard
+error. With --server or another kubeconfig it behaves like plain kubectl.`,
 		Example: `  sudo moot kubectl get nodes
-  sudo moot kubectl --server=https://127.0.0.1:6443 get nodes   # this node or none
+  sudo moot kubectl --server=https://127.0.0.1:6443 get nodes   # this node only
   sudo moot kubectl apply -f app.yaml
-  sudo ln -s $(command -v moot) /usr/local/bin/kubectl   # then it is kubectl by name`,
+  sudo ln -s $(command -v moot) /usr/local/bin/kubectl   # run it as kubectl`,
 		DisableFlagParsing: true,
 		RunE: func(_ *cobra.Command, args []string) error {
-			signal.Reset() // kubectl knows what to do on Ctrl-C
+			signal.Reset() // kubectl handles Ctrl-C itself
 			if code := runKubectl(args, true); code != 0 {
 				return exitError(code)
 			}
@@ -50,12 +50,12 @@ says so on the standard error. With --server or another kubeconfig it is plain k
 	}
 }
 
-// errNoKubeconfig says that nothing tells which cluster to talk to.
+// errNoKubeconfig means that it is unknown which cluster to talk to.
 var errNoKubeconfig = errors.New("no kubeconfig is found: name one with --kubeconfig, or run this with sudo on a machine where moot runs")
 
-// runKubectl runs kubectl with args and returns its exit status. With own it
-// talks to this node unless told otherwise; without, called by the name
-// kubectl, a configuration of the user's own goes first.
+// runKubectl runs kubectl with args and returns its exit status. With own (moot kubectl), it
+// defaults to this node's kubeconfig. Without own (invoked as kubectl), the user's ~/.kube/config
+// takes precedence.
 func runKubectl(args []string, own bool) int {
 	if os.Getenv("KUBECONFIG") == "" && !slices.ContainsFunc(args, isKubeconfigFlag) {
 		if path := defaultKubeconfig(own); path != "" {
@@ -65,8 +65,8 @@ func runKubectl(args []string, own bool) int {
 			}
 		}
 	}
-	// kubectl reads its arguments from os.Args in more than one place (plugins,
-	// kuberc, completion), so they are laid as if it had been called itself.
+	// kubectl reads os.Args in several places (plugins, kuberc, completion), so make them look as
+	// if kubectl had been invoked directly.
 	os.Args = append([]string{"kubectl"}, args...)
 	if own && os.Getenv("KUBECONFIG") == "" {
 		util.BehaviorOnFatal(func(text string, code int) {
@@ -81,8 +81,8 @@ func runKubectl(args []string, own bool) int {
 	return 0
 }
 
-// explainFailure adds the cause to what kubectl says when it found no kubeconfig: it
-// tries localhost:8080 then.
+// explainFailure adds the real cause to kubectl's error when it found no kubeconfig and fell back
+// to localhost:8080.
 func explainFailure(text string) string {
 	if text != "" && !strings.HasSuffix(text, "\n") {
 		text += "\n"
@@ -93,8 +93,8 @@ func explainFailure(text string) string {
 	return text
 }
 
-// newUpstreamKubectl is upstream's cmd.NewDefaultKubectlCommand, but for requests with
-// a node's own kubeconfig: they go to any member.
+// newUpstreamKubectl is upstream's cmd.NewDefaultKubectlCommand, except that requests with a node's
+// own kubeconfig fail over to other members.
 func newUpstreamKubectl() *cobra.Command {
 	streams := genericiooptions.IOStreams{In: os.Stdin, Out: os.Stdout, ErrOut: os.Stderr}
 	flags := genericclioptions.NewConfigFlags(true).WithDeprecatedPasswordFlag().
@@ -113,14 +113,14 @@ func newUpstreamKubectl() *cobra.Command {
 	})
 }
 
-// chooserFor chooses among the API servers that belong to the kubeconfig in use. It is
-// nil when that is not a node's own, when there is only one, and when the user named one.
+// chooserFor returns a chooser for the API servers of the kubeconfig in use. It returns nil if that
+// is not a node's own kubeconfig, if there is only one server, or if the user named a server.
 func chooserFor(flags *genericclioptions.ConfigFlags) *failover.Chooser {
 	servers := failover.Read(cmp.Or(*flags.KubeConfig, os.Getenv(clientcmd.RecommendedConfigPathEnvVar)))
 	if len(servers) < 2 || *flags.APIServer != "" {
 		return nil
 	}
-	// A proxy for the world outside may not reach members.
+	// An HTTP proxy may be unable to reach the members.
 	const noProxy = "NO_PROXY"
 	direct := []string{cmp.Or(os.Getenv(noProxy), os.Getenv(strings.ToLower(noProxy)))}
 	for _, server := range servers {
@@ -138,8 +138,8 @@ func isKubeconfigFlag(arg string) bool {
 	return arg == "--kubeconfig" || strings.HasPrefix(arg, "--kubeconfig=")
 }
 
-// defaultKubeconfig is this node's kubeconfig, or empty when this user cannot
-// read it or is to be left with their own.
+// defaultKubeconfig returns this node's kubeconfig. It returns "" if the user cannot read it, or if
+// own is false and the user has their own.
 func defaultKubeconfig(own bool) string {
 	if !own {
 		if _, err := os.Stat(clientcmd.RecommendedHomeFile); err == nil {

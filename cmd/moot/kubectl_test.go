@@ -11,8 +11,8 @@ import (
 	"github.com/mootkube/moot/node/failover"
 )
 
-// Only a node's own kubeconfig leads to other members.
-func TestWhenKubectlMayChoose(t *testing.T) {
+// Only a node's own kubeconfig fails over to other members.
+func TestKubectlFailover(t *testing.T) {
 	dir := t.TempDir()
 	servers := []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:6443"), netip.MustParseAddrPort("192.0.2.2:6443")}
 	keep := func(name string, servers []netip.AddrPort) string {

@@ -1,9 +1,8 @@
-// Command moot is the whole of Moot in one program: `moot up` runs a node,
-// everything else looks at or talks to one. Called by the name kubectl it is
-// kubectl.
+// Command moot is all of Moot in one binary. `moot up` runs a node, and the other commands inspect
+// or control one. Invoked under the name kubectl, it is kubectl.
 //
-// Flags, environment and the configuration file are read here and nowhere
-// else; the rooms below get values.
+// Only this package reads flags, the environment and the configuration file; other packages receive
+// values. README.md in this directory says where to add a flag or a status line.
 package main
 
 import (
@@ -34,16 +33,16 @@ func main() {
 		os.Exit(runKubectl(os.Args[1:], false))
 	}
 	root := newRoot()
-	root.SetArgs(askingHelp(root, os.Args[1:]))
+	root.SetArgs(helpArgs(root, os.Args[1:]))
 	os.Exit(run(root.ExecuteContext))
 }
 
-// run returns the program's exit status. The context of do ends with the first
-// request to stop; a second one ends the process at once.
+// run calls do and returns the exit status. The first SIGINT or SIGTERM cancels the context of do.
+// A second one ends the process at once.
 func run(do func(context.Context) error) int {
 	signals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	ctx, cancel := signal.NotifyContext(context.Background(), signals...)
-	asked := make(chan os.Signal, 1) // has a request to stop that ctx may not know of yet
+	asked := make(chan os.Signal, 1) // holds a signal that ctx may not reflect yet
 	signal.Notify(asked, signals...)
 	stop := sync.OnceFunc(func() {
 		cancel()
@@ -74,18 +73,18 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "moot",
 		Short: "Kubernetes without masters: every node is equal and runs the full stack",
-		Example: `  sudo moot check                      # what this machine lacks, before anything starts
+		Example: `  sudo moot check                      # check this machine and the settings
   sudo moot up                         # start a node in the foreground
   sudo moot token create               # let another machine join
-  sudo moot kubectl get pods -A        # talk to it
-  sudo moot image import app.tar       # bring an image without a registry
-  sudo moot status                     # how node and cluster are
+  sudo moot kubectl get pods -A        # use the cluster
+  sudo moot image import app.tar       # load an image without a registry
+  sudo moot status                     # show the state of node and cluster
   sudo moot dashboard                  # the same and more, in a browser
-  sudo moot backup cluster.backup      # all of its state in one file`,
+  sudo moot backup cluster.backup      # save the cluster's state to a file`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
-	// Upstream's packages register a flag for every program that links them.
+	// Upstream's packages register a global --version flag.
 	if flag := pflag.Lookup("version"); flag != nil {
 		flag.Hidden = true
 	}

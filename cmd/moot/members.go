@@ -13,13 +13,14 @@ func newLeave() *cobra.Command {
 	opts := options{Config: node.DefaultConfig()}
 	cmd := &cobra.Command{
 		Use:   "leave",
-		Short: "Take this node out of the cluster",
-		Long: `Take this node out of the cluster for good: another member has everything it
-has, leadership is handed over, its Node goes, its pods are made anew elsewhere,
-and the daemon ends and stays stopped, under systemd too. The cluster's keys and
-objects, Secrets among them, are deleted from the disk. To use the machine
-again, run moot reset, then moot up, with --join and a token to come back. To
-stop a node for a while, stop the daemon instead.`,
+		Short: "Remove this node from the cluster",
+		Long: `Remove this node from the cluster permanently. It first makes sure that another
+member has all its data, and hands over leadership. Its Node is deleted and its pods
+are recreated on other nodes. The daemon exits and stays stopped, also under systemd.
+The cluster's keys and objects, including Secrets, are deleted from the disk.
+
+To use the machine again, run moot reset and then moot up, with --join and a token
+to rejoin. To stop a node temporarily, stop the daemon instead.`,
 		Example: "  sudo moot leave",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -48,23 +49,23 @@ func newRemove() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "remove NODE...",
-		Short: "Take a member out of the cluster and lock its machine out",
-		Long: `Take a member that will not come back out of the cluster: its name and number
-are free again, and its Node goes. From then on no member accepts the machine's
-certificates and kubeconfigs; one that comes back stays stopped until it joins
-again with an empty data directory. Programs elsewhere that use a kubeconfig
-which was copied from it need one of another node.
+		Short: "Remove a member from the cluster and lock its machine out",
+		Long: `Remove a member that will not come back. Its name and number become free, and its
+Node is deleted. No member accepts the machine's certificates and kubeconfigs any
+more. If the machine returns, its daemon stays stopped until it joins again with an
+empty data directory. Programs that use a kubeconfig copied from it need one from
+another node.
 
-By removing a machine you confirm that it is off for good. Once all missing members
-are removed, the rest runs StatefulSets and Jobs again, however few are left.
+By removing a machine you confirm that it is permanently off. Once all missing members
+are removed, the remaining ones run StatefulSets and Jobs again, however few they are.
 
-A living member is left alone, since moot leave on it moves its pods away first.
-With --force it is locked out at once, for one that you no longer trust; its pods
-are started elsewhere. They may run on there until the machine is switched off or
-moot reset is run on it. What its disk holds also opens doors that this does not
-close: run moot keys rotate afterwards.`,
+A live member is not removed: run moot leave on it, which moves its pods away first.
+Use --force for a member that you no longer trust. It is locked out at once and its
+pods are started elsewhere. They may also keep running on it until it is switched off
+or moot reset is run there. Its disk still holds valid keys of the cluster, so run
+moot keys rotate afterwards.`,
 		Example: `  sudo moot remove n3
-  sudo moot remove n2 n3        # both are off for good
+  sudo moot remove n2 n3        # both are permanently off
   sudo moot remove --force n3   # it was stolen while it ran`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -81,9 +82,9 @@ close: run moot keys rotate afterwards.`,
 		},
 	}
 	opts.addSomeFlags(cmd.Flags(), "state-dir")
-	cmd.Flags().BoolVar(&force, "force", false, "also if it lives")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the member even if it is alive")
 	return cmd
 }
 
-// say passes on what the daemon is doing.
+// say prints a progress step from the daemon.
 func say(text string) { fmt.Fprintln(os.Stderr, printable(text)) }

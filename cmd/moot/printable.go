@@ -9,10 +9,9 @@ import (
 	"unicode/utf16"
 )
 
-// printable returns v for a terminal: characters in its strings that would move the
-// cursor, change colours or turn the direction of text are written as Go writes them,
-// such as \x1b. Names and texts from the cluster can have them. It changes what v
-// points to as well, and leaves maps alone. For JSON there is [escapeJSON].
+// printable makes v safe for a terminal. Strings from the cluster can contain characters that move
+// the cursor, change colours or reverse the text direction; it replaces them with Go escapes such
+// as \x1b. It also modifies what v points to, but skips maps. For JSON use [escapeJSON].
 func printable[T any](v T) T {
 	escape(reflect.ValueOf(&v).Elem())
 	return v
@@ -55,8 +54,8 @@ func escapeText(text string) string {
 	return b.String()
 }
 
-// escapeJSON writes those of the same characters that JSON allows in strings as escapes
-// of JSON: a program reads the same values.
+// escapeJSON replaces the unsafe characters that JSON allows in strings with \u escapes. The
+// decoded values stay the same.
 func escapeJSON(data []byte) string {
 	var b strings.Builder
 	for _, r := range string(data) {
@@ -71,8 +70,7 @@ func escapeJSON(data []byte) string {
 	return b.String()
 }
 
-// errorText is the printable text of an error. Joined errors stay one to a line, and
-// lines stay indented.
+// errorText returns the printable text of an error. It preserves line breaks and indentation.
 func errorText(err error) string {
 	lines := strings.Split(err.Error(), "\n")
 	for i, line := range lines {

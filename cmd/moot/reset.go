@@ -17,23 +17,23 @@ import (
 
 func newReset() *cobra.Command {
 	opts := options{Config: node.DefaultConfig()}
-	var r resetting
+	var r resetRun
 	cmd := &cobra.Command{
 		Use:   "reset",
 		Short: "Remove Moot from this machine",
 		Long: `Remove Moot from this machine: pods and their processes, mounts, cgroups, eBPF
-programs, firewall tables, addresses, routes, network devices, and all data and
-keys. Kernel settings that Moot changed are set back. It lists what it will
-remove, and asks first.
+programs, firewall tables, addresses, routes, network interfaces, and all data and
+keys. Kernel settings that Moot changed are restored. It lists what it will remove
+and asks for confirmation.
 
-A node whose cluster goes on leaves it first, as moot leave does: others take its
-pods over. A running daemon is stopped, and its systemd service disabled, or the
-next boot would begin a new cluster. It works as well when the daemon cannot
-start any more, and can be repeated.
+If other members are alive, the node first leaves the cluster, as with moot leave,
+and they take over its pods. A running daemon is stopped. Its systemd service is
+disabled, because the next boot would otherwise create a new cluster. The command
+also works if the daemon can no longer start, and it is safe to repeat.
 
-Other programs' containers, mounts, firewall tables and files stay, but for pods in
-a container runtime that the node used (container-runtime-endpoint). So do
-` + defaultConfigFile + ` and the program itself.`,
+Other programs' containers, mounts, firewall tables and files are kept, except pods
+in an external runtime that the node used (container-runtime-endpoint). Also kept are
+` + defaultConfigFile + ` and the moot binary.`,
 		Example: `  sudo moot reset                # list, ask, remove
   sudo moot reset --dry-run      # only list
   sudo moot reset --keep-data    # keep the data directory: the next moot up is the same member again
@@ -44,35 +44,35 @@ a container runtime that the node used (container-runtime-endpoint). So do
 				return errors.New("only root can remove Moot; run it with sudo")
 			}
 			if err := opts.load(cmd.Flags()); err != nil {
-				return fmt.Errorf("%w; to reset without the file, give --config /dev/null, and --data-dir and --state-dir if they were set in it", err)
+				return fmt.Errorf("%w; to reset without the file, use --config /dev/null, and add --data-dir and --state-dir if the file set them", err)
 			}
 			r.Config = opts.Config
 			return r.run(cmd.Context(), os.Stdin, os.Stdout)
 		},
 	}
-	cmd.Flags().BoolVarP(&r.yes, "yes", "y", false, "do not ask")
-	cmd.Flags().BoolVar(&r.dryRun, "dry-run", false, "list what would be removed, and remove nothing")
+	cmd.Flags().BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
+	cmd.Flags().BoolVar(&r.dryRun, "dry-run", false, "only list what would be removed")
 	cmd.Flags().BoolVar(&r.KeepData, "keep-data", false, "keep the data directory: state, keys, images and volumes")
 	opts.addSomeFlags(cmd.Flags(), "state-dir", "data-dir", "cgroup-root")
 	return cmd
 }
 
-// resetting is one run of moot reset.
-type resetting struct {
+// resetRun is the state of one run of moot reset.
+type resetRun struct {
 	node.Reset
 	yes, dryRun bool
 
 	pid     int    // of the daemon, 0 if none runs
-	service string // of systemd, that starts the daemon
-	others  int    // members that are alive, as the daemon says
+	service string // the systemd service that starts the daemon
+	others  int    // number of other live members, according to the daemon
 }
 
-func (r *resetting) run(ctx context.Context, in io.Reader, out io.Writer) error {
+func (r *resetRun) run(ctx context.Context, in io.Reader, out io.Writer) error {
 	items, err := r.Remains(ctx)
 	if err != nil {
 		return err
 	}
-	r.look(ctx)
+	r.inspect(ctx)
 	steps := r.steps()
 	if len(items)+len(steps) == 0 {
 		fmt.Fprintln(out, "nothing of Moot is on this machine")
@@ -92,7 +92,7 @@ func (r *resetting) run(ctx context.Context, in io.Reader, out io.Writer) error 
 			return err
 		}
 	}
-	name := r.Config.MemberName() // it is gone later
+	name := r.Config.MemberName() // read it before it is deleted
 	if err := r.leave(ctx); err != nil {
 		return err
 	}
@@ -100,7 +100,7 @@ func (r *resetting) run(ctx context.Context, in io.Reader, out io.Writer) error 
 		return err
 	}
 	if err := r.Run(ctx, func(text string) { fmt.Fprintln(out, "removing "+printable(text)) }); err != nil {
-		return fmt.Errorf("%w\nnot all is removed; run moot reset again when that is solved", err)
+		return fmt.Errorf("%w\nnot everything was removed; fix the problem and run moot reset again", err)
 	}
 	fmt.Fprintln(out, "Moot is removed from this machine")
 	if name != "" && !r.leaves() && !r.KeepData {
@@ -109,8 +109,8 @@ func (r *resetting) run(ctx context.Context, in io.Reader, out io.Writer) error 
 	return nil
 }
 
-// look finds out what runs.
-func (r *resetting) look(ctx context.Context) {
+// inspect finds the daemon, its systemd service and the number of live members.
+func (r *resetRun) inspect(ctx context.Context) {
 	if r.pid = node.DaemonPID(r.Config.DataDir); r.pid != 0 {
 		r.service = serviceOf(ctx, r.pid)
 		if status, err := node.FetchStatus(ctx, r.Config.StatusSocket()); err == nil {
@@ -128,9 +128,9 @@ func (r *resetting) look(ctx context.Context) {
 
 // leaves reports whether the node leaves its cluster. One that keeps its data
 // stays a member.
-func (r *resetting) leaves() bool { return r.others > 0 && !r.KeepData }
+func (r *resetRun) leaves() bool { return r.others > 0 && !r.KeepData }
 
-func (r *resetting) steps() []string {
+func (r *resetRun) steps() []string {
 	var steps []string
 	if r.leaves() {
 		steps = append(steps, fmt.Sprintf("leave the cluster, of which %d other members are alive: they take over the pods", r.others))
@@ -144,7 +144,7 @@ func (r *resetting) steps() []string {
 	return steps
 }
 
-func (r *resetting) leave(ctx context.Context) error {
+func (r *resetRun) leave(ctx context.Context) error {
 	if !r.leaves() {
 		return nil
 	}
@@ -154,13 +154,13 @@ func (r *resetting) leave(ctx context.Context) error {
 	return nil
 }
 
-func (r *resetting) stop(ctx context.Context) error {
+func (r *resetRun) stop(ctx context.Context) error {
 	if r.service != "" {
 		if _, err := systemctl(ctx, "disable", "--now", r.service); err != nil {
 			return err
 		}
 	}
-	// After leaving it ends by itself.
+	// A daemon that left the cluster exits by itself.
 	if pid := node.DaemonPID(r.Config.DataDir); pid != 0 && !r.leaves() {
 		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("stop the daemon: %w", err)
@@ -176,7 +176,7 @@ func confirm(in io.Reader, out io.Writer) error {
 	fmt.Fprint(out, "Remove all this? It cannot be undone. [y/N] ")
 	answer, err := bufio.NewReader(in).ReadString('\n')
 	if err != nil && answer == "" {
-		return errors.New("nobody answered, nothing was removed; give --yes to remove it without a question")
+		return errors.New("no answer, nothing was removed; use --yes to skip the question")
 	}
 	switch strings.ToLower(strings.TrimSpace(answer)) {
 	case "y", "yes":

@@ -14,28 +14,28 @@ import (
 	"github.com/mootkube/moot/node/pki/rotation"
 )
 
-// startsVariable counts, for the program that replaces this one, how often that
-// has happened; maxStarts ends a loop.
+// startsVariable passes the number of restarts so far to the next process image. maxStarts ends a
+// restart loop.
 const (
 	startsVariable = "MOOT_STARTS"
 	maxStarts      = 5
-	loopWithin     = 10 * time.Minute // a start that lasted longer is not part of a loop
+	loopWithin     = 10 * time.Minute // a longer run resets the count
 )
 
-// restart is the error of a daemon that has stopped and has to be started again:
-// the next start does what this one could not.
+// restart is the error of a daemon that stopped and must start again, for example with a new
+// address or new keys.
 type restart struct {
 	cause       error
 	ran         time.Duration
-	environment []string // the one that this program was started with
+	environment []string // the original environment of this process
 	log         *slog.Logger
 }
 
 func (r restart) Error() string { return r.cause.Error() }
 
-// startAgain replaces this program by itself if err is a [restart], as a service
-// manager would. If the daemon was asked to stop it does not: the next program
-// would not know of that, and who asked waits for this process to end.
+// startAgain re-executes this binary if err is a [restart]. It does not if the daemon was asked to
+// stop: the new image would not know of the signal, and its sender is waiting for this process to
+// exit.
 func startAgain(err error, asked bool) error {
 	again, ok := errors.AsType[restart](err)
 	switch {
@@ -47,10 +47,10 @@ func startAgain(err error, asked bool) error {
 	return again.replace()
 }
 
-// replace returns only if it fails.
+// replace re-executes this binary. It returns only on failure.
 func (r restart) replace() error {
-	starts, _ := strconv.Atoi(os.Getenv(startsVariable))               // absent: the first time
-	if r.ran > loopWithin || errors.Is(r.cause, rotation.ErrRestart) { // planned, and once for each stage
+	starts, _ := strconv.Atoi(os.Getenv(startsVariable))               // unset at the first start
+	if r.ran > loopWithin || errors.Is(r.cause, rotation.ErrRestart) { // a rotation's restarts are planned, one per stage
 		starts = 0
 	}
 	if starts++; starts > maxStarts {

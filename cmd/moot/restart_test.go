@@ -17,9 +17,8 @@ import (
 	"github.com/mootkube/moot/node"
 )
 
-// livesVariable has this test program act as a daemon that starts again this many
-// times before it stops. With "asked" it is told to stop when it has to be started
-// again.
+// livesVariable makes the test binary act as a daemon that restarts this many times and then stops.
+// With "asked", it gets a stop signal just when it has to restart.
 const livesVariable = "MOOT_TEST_LIVES"
 
 func TestMain(m *testing.M) {
@@ -29,8 +28,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// daemonOfTest is what moot up does around a node that becomes ready and then has
-// to be started again.
+// daemonOfTest imitates moot up with a node that becomes ready and then has to restart.
 func daemonOfTest(lives string) error {
 	environment := os.Environ()
 	notifier, err := node.TakeNotifier()
@@ -51,7 +49,7 @@ func daemonOfTest(lives string) error {
 	return err
 }
 
-// runDaemonOfTest returns what systemd is told until the daemon has ended.
+// runDaemonOfTest returns the messages that systemd receives until the daemon exits.
 func runDaemonOfTest(t *testing.T, lives string) []string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "notify")
@@ -63,46 +61,44 @@ func runDaemonOfTest(t *testing.T, lives string) []string {
 	daemon := exec.CommandContext(t.Context(), os.Args[0])
 	daemon.Env = append(os.Environ(), livesVariable+"="+lives, "NOTIFY_SOCKET="+path)
 	out, err := daemon.CombinedOutput()
-	// Told to stop at this very moment, it may end by the signal.
+	// A stop signal at this moment may kill it.
 	if err != nil && (lives != "asked" || !strings.Contains(err.Error(), "terminated")) {
 		t.Fatalf("%v: %s", err, out)
 	}
-	var told []string
+	var lastPrinted []string
 	buf := make([]byte, 4096)
 	for {
-		// It has ended: all messages are there.
+		// It has exited, so all messages have arrived.
 		if err := manager.SetReadDeadline(time.Now().Add(100 * time.Millisecond)); err != nil {
 			t.Fatal(err)
 		}
 		n, err := manager.Read(buf)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			return told
+			return lastPrinted
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
 		first, _, _ := strings.Cut(string(buf[:n]), "\n")
 		name, _, _ := strings.Cut(first, ":")
-		told = append(told, name)
+		lastPrinted = append(lastPrinted, name)
 	}
 }
 
-// TestRestartInPlace: to systemd, a daemon that starts again is one process that
-// never stopped.
+// To systemd, a daemon that restarts in place is one process that never stopped.
 func TestRestartInPlace(t *testing.T) {
-	told := runDaemonOfTest(t, "2")
+	lastPrinted := runDaemonOfTest(t, "2")
 	want := []string{"READY=1", "STATUS=restarting in place", "READY=1", "STATUS=restarting in place", "READY=1", "STOPPING=1"}
-	if !slices.Equal(told, want) {
-		t.Errorf("systemd was told %q, want %q", told, want)
+	if !slices.Equal(lastPrinted, want) {
+		t.Errorf("systemd was told %q, want %q", lastPrinted, want)
 	}
 }
 
-// TestNoRestartWhenAskedToStop: systemd waits for the process that it told to stop,
-// whatever program that has become, and kills it after a while.
+// systemd waits for the process that it signalled, even after an exec, and eventually kills it.
 func TestNoRestartWhenAskedToStop(t *testing.T) {
 	for range 5 {
-		if told := runDaemonOfTest(t, "asked"); len(told) != 2 {
-			t.Errorf("systemd was told %q, want one life", told)
+		if lastPrinted := runDaemonOfTest(t, "asked"); len(lastPrinted) != 2 {
+			t.Errorf("systemd was told %q, want one life", lastPrinted)
 		}
 	}
 }

@@ -18,10 +18,10 @@ func newStatus() *cobra.Command {
 	var output string
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show how this node and its cluster are",
-		Long: `Show how this node is and what it knows of the cluster: members, leader, who
-tails whom, how far each is behind the other in changes, and what merges lost.
-The exit status is 1 when this node is not ready.`,
+		Short: "Show the status of this node and its cluster",
+		Long: `Show the status of this node and its view of the cluster: members, leader, the
+direction of replication, how many changes each member is behind or ahead, and the
+number of merge conflicts. The exit status is 1 if this node is not ready.`,
 		Example: `  sudo moot status
   sudo moot status -o json | jq '.leader, .digest, .members[].name'`,
 		Args: cobra.NoArgs,
@@ -44,7 +44,7 @@ The exit status is 1 when this node is not ready.`,
 			case "":
 				printStatus(printable(s))
 			default:
-				return fmt.Errorf("-o %q: must be json, or left out", output)
+				return fmt.Errorf("-o %q: must be json or omitted", output)
 			}
 			if !s.Ready {
 				return exitError(1)
@@ -53,10 +53,11 @@ The exit status is 1 when this node is not ready.`,
 		},
 	}
 	opts.addSomeFlags(cmd.Flags(), "state-dir")
-	cmd.Flags().StringVarP(&output, "output", "o", "", "json for a machine to read")
+	cmd.Flags().StringVarP(&output, "output", "o", "", "output format: json")
 	return cmd
 }
 
+// printStatus prints the text output of moot status, one labelled line per fact.
 func printStatus(s node.Status) {
 	state := "ready"
 	if !s.Ready {
@@ -82,20 +83,20 @@ func printStatus(s node.Status) {
 	if e := s.Encryption; e != nil && len(e.Nodes) > 0 {
 		by := "the kernel's WireGuard"
 		if e.By != "kernel" {
-			by = "WireGuard in a process"
+			by = "userspace WireGuard"
 		}
-		fmt.Printf("pods     packets to those on %s are encrypted, by %s\n", strings.Join(e.Nodes, ", "), by)
+		fmt.Printf("pods     traffic to pods on %s is encrypted by %s\n", strings.Join(e.Nodes, ", "), by)
 		if len(e.PlainHosts) > 0 {
-			fmt.Printf("         connections of pods to other nodes' own addresses are not: set \"encryption: pods\" on %s, after an upgrade if needed\n", strings.Join(e.PlainHosts, ", "))
+			fmt.Printf("         traffic from pods to other nodes' own addresses is not encrypted: set \"encryption: pods\" on %s, after an upgrade if needed\n", strings.Join(e.PlainHosts, ", "))
 		}
 	}
 	for _, p := range s.Components {
-		fmt.Printf("part     %-22s ready after %.2fs\n", p.Name, p.Seconds)
+		fmt.Printf("started  %-22s ready after %.2fs\n", p.Name, p.Seconds)
 	}
 	printCluster(s)
 }
 
-// printCluster shows what this node knows of the others.
+// printCluster prints this node's view of the cluster.
 func printCluster(s node.Status) {
 	live := 0
 	for i := range s.Members {
@@ -104,7 +105,7 @@ func printCluster(s node.Status) {
 		}
 	}
 	fmt.Printf("cluster  %s, %d of %d members live\n", orDash(s.Cluster), live, len(s.Members))
-	leader := "nobody that this node knows of"
+	leader := "unknown"
 	if s.Leader != "" {
 		leader = s.Leader
 		if !s.TermSince.IsZero() {
@@ -116,10 +117,10 @@ func printCluster(s node.Status) {
 	for _, line := range lostPods(s, time.Now()) {
 		fmt.Printf("pods     %s\n", line)
 	}
-	for _, line := range machines(s.Scaling, time.Now()) {
+	for _, line := range scalingLines(s.Scaling, time.Now()) {
 		fmt.Printf("machines %s\n", line)
 	}
-	fmt.Printf("writes   %d acknowledged with a peer, %d alone, %d of them after waiting for one; %d times a peer was passed over\n",
+	fmt.Printf("writes   %d confirmed by a peer, %d local only (%d timed out); slow peers skipped %d times\n",
 		s.Acks.Peer, s.Acks.Alone+s.Acks.TimedOut, s.Acks.TimedOut, s.Acks.PassedOver)
 	if s.Conflicts > 0 {
 		fmt.Printf("lost     %d fields or objects in merges; moot conflicts lists them\n", s.Conflicts)
@@ -133,13 +134,13 @@ func printCluster(s node.Status) {
 	}
 }
 
-// lostPods says what becomes of the pods of lost nodes: which are still to be
-// replaced, and which wait, why and for how long.
+// lostPods returns status lines about the pods of lost nodes: how many will be replaced, and how
+// many wait, why and for how long.
 func lostPods(s node.Status, now time.Time) (lines []string) {
 	if s.Leading == nil {
 		for i := range s.Members {
 			if s.Members[i].State == "dead" && s.Leader != "" {
-				return []string{"some members are dead: moot status on " + s.Leader + ", the leader, tells what becomes of their pods"}
+				return []string{"some members are dead: moot status on " + s.Leader + ", the leader, shows what happens to their pods"}
 			}
 		}
 		return nil
@@ -159,8 +160,9 @@ func lostPods(s node.Status, now time.Time) (lines []string) {
 	return append(lines, s.Leading.Volumes...)
 }
 
-// machines says how many machines there are of a provider, and which come and go.
-func machines(s *node.Scaling, now time.Time) (lines []string) {
+// scalingLines returns status lines about autoscaling: the size of each node group, and the
+// machines that are being added or removed.
+func scalingLines(s *node.Scaling, now time.Time) (lines []string) {
 	if s == nil {
 		return nil
 	}
@@ -195,12 +197,12 @@ func machines(s *node.Scaling, now time.Time) (lines []string) {
 
 func printMembers(members []node.MemberStatus) {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "\nMEMBER\tADDRESS\tSTATE\tSINCE\tTAILS\tBEHIND\tAHEAD\tCLOCK\tVERSION")
+	fmt.Fprintln(w, "\nMEMBER\tADDRESS\tSTATE\tSINCE\tREPLICATES\tBEHIND\tAHEAD\tCLOCK\tVERSION")
 	for i := range members {
 		m := &members[i]
-		tails, behind, ahead, clock := "-", "-", "-", "-"
+		direction, behind, ahead, clock := "-", "-", "-", "-"
 		if !m.Self {
-			tails = tailing(m)
+			direction = replicationDirection(m)
 			behind, ahead = fmt.Sprint(m.Behind), fmt.Sprint(m.Ahead)
 			if m.OffsetBound > 0 {
 				clock = fmt.Sprintf("%+d ms", m.ClockOffset.Milliseconds())
@@ -214,24 +216,24 @@ func printMembers(members []node.MemberStatus) {
 		if m.Self {
 			name += " (this)"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, m.Addr, m.State, since, tails, behind, ahead, clock, orDash(m.Version))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, m.Addr, m.State, since, direction, behind, ahead, clock, orDash(m.Version))
 	}
-	_ = w.Flush() // as every other line printed here
+	_ = w.Flush() // write errors are ignored for all output here
 	for i := range members {
 		m := &members[i]
 		if m.Differs {
-			fmt.Printf("BUG      %s has other content with the same changes: %s\n", m.Name, m.Digest)
+			fmt.Printf("BUG      %s has applied the same changes but has different content: %s\n", m.Name, m.Digest)
 		} else if m.Error != "" {
 			fmt.Printf("note     %s: %s\n", m.Name, m.Error)
 		}
 		if m.ClocksApart() {
-			fmt.Printf("note     %s: its clock and this node's are %s apart; set them by a time server\n", m.Name, m.ClockOffset.Abs().Round(time.Second))
+			fmt.Printf("note     %s: its clock and this node's are %s apart; synchronize them with NTP\n", m.Name, m.ClockOffset.Abs().Round(time.Second))
 		}
 	}
 }
 
-// tailing says who gets whose changes: this node the member's, or the opposite.
-func tailing(m *node.MemberStatus) string {
+// replicationDirection describes in which direction changes flow between this node and a member.
+func replicationDirection(m *node.MemberStatus) string {
 	switch {
 	case m.Follows && m.Followed:
 		return "both ways"

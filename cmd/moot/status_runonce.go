@@ -7,7 +7,7 @@ import (
 	"github.com/mootkube/moot/node"
 )
 
-// sideLine says whether this side may run workloads that must not run twice.
+// sideLine describes whether this side of the cluster may run workloads that must not run twice.
 func sideLine(s *node.RunOnceStatus) string {
 	switch {
 	case !s.Enforced:
@@ -22,7 +22,8 @@ func sideLine(s *node.RunOnceStatus) string {
 	return line
 }
 
-// onceLines say what was stopped and what waits.
+// onceLines returns status lines about the pods that must not run twice: running, stopped and
+// waiting.
 func onceLines(s *node.RunOnceStatus) (lines []string) {
 	if s.Running > 0 {
 		lines = append(lines, fmt.Sprintf("%d running here that must not run twice", s.Running))
@@ -47,7 +48,7 @@ func onceLines(s *node.RunOnceStatus) (lines []string) {
 }
 
 func printRunOnce(s *node.RunOnceStatus) {
-	if s == nil { // the daemon is starting, or older
+	if s == nil { // the daemon is starting, or runs an older version
 		return
 	}
 	fmt.Printf("side     %s\n", sideLine(s))

@@ -21,7 +21,7 @@ func TestLostPods(t *testing.T) {
 				"n2: 2 wait for the node, for another 2m10s at most: most members were lost at once\n" +
 				"n3: 1 to be replaced on other nodes",
 		},
-		"another leads": {`{"leader":"n1","members":[{"name":"n2","state":"dead"}]}`, "some members are dead: moot status on n1, the leader, tells what becomes of their pods"},
+		"another leads": {`{"leader":"n1","members":[{"name":"n2","state":"dead"}]}`, "some members are dead: moot status on n1, the leader, shows what happens to their pods"},
 		"none is dead":  {`{"leader":"n1","members":[{"name":"n2","state":"alive"}]}`, ""},
 	}
 	for name, tt := range tests {

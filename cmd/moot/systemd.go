@@ -10,17 +10,15 @@ import (
 	"strings"
 )
 
-// exitNotMember is the exit status of a daemon whose node is no longer a member of
-// its cluster. node/moot.service names it, and systemd leaves the daemon stopped.
-// It is EX_CONFIG of sysexits.h: somebody has to decide what becomes of this
-// machine.
+// exitNotMember is the exit status of a daemon whose node is no longer a member. node/moot.service
+// lists it, so systemd does not restart the daemon. It is EX_CONFIG from sysexits.h: an
+// administrator must decide what to do with the machine.
 const exitNotMember = 78
 
-// stayStopped ends a daemon whose node is no longer a member, so that it stays
-// stopped. An older unit file does not name the exit status and restarts the daemon
-// whatever it ends with, so systemd is asked to stop the service as well: it
-// restarts nothing that ends while a stop is queued. The daemon does not wait for
-// the stop, which waits for the daemon. service is empty if systemd did not start it.
+// stayStopped ends a daemon whose node is no longer a member and keeps systemd from restarting it.
+// Older unit files restart on any exit status, so it also asks systemd to stop the service: systemd
+// does not restart a service while a stop is queued. It must not wait for that stop, which waits
+// for the daemon. service is empty if systemd did not start the daemon.
 func stayStopped(ctx context.Context, cause error, service string) error {
 	fmt.Fprintf(os.Stderr, "moot: %s\n", errorText(cause))
 	if service != "" {
@@ -31,12 +29,11 @@ func stayStopped(ctx context.Context, cause error, service string) error {
 	return exitError(exitNotMember)
 }
 
-// usualService is what node/moot.service is installed as.
-const usualService = "moot.service"
+// defaultService is the installed name of node/moot.service.
+const defaultService = "moot.service"
 
-// serviceOf is the systemd service whose main process is pid, empty if there is
-// none. A daemon that was started by hand may sit in the cgroup of some other
-// service.
+// serviceOf returns the systemd service whose main process is pid, or "". A daemon that was started
+// by hand may be in the cgroup of an unrelated service.
 func serviceOf(ctx context.Context, pid int) string {
 	cgroups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	if err != nil {
@@ -49,19 +46,19 @@ func serviceOf(ctx context.Context, pid int) string {
 	return unit
 }
 
-// installedService is the service that would start the daemon, empty if there is
-// none or it does not start at boot and does not run.
+// installedService returns the service that would start the daemon. It returns "" if there is none,
+// or if it is disabled and inactive.
 func installedService(ctx context.Context) string {
 	if _, err := os.Stat("/run/systemd/system"); err != nil {
 		return ""
 	}
-	if property(ctx, usualService, "LoadState") != "loaded" {
+	if property(ctx, defaultService, "LoadState") != "loaded" {
 		return ""
 	}
-	if property(ctx, usualService, "UnitFileState") != "enabled" && property(ctx, usualService, "ActiveState") == "inactive" {
+	if property(ctx, defaultService, "UnitFileState") != "enabled" && property(ctx, defaultService, "ActiveState") == "inactive" {
 		return ""
 	}
-	return usualService
+	return defaultService
 }
 
 func property(ctx context.Context, unit, name string) string {
@@ -72,7 +69,7 @@ func property(ctx context.Context, unit, name string) string {
 	return out
 }
 
-// systemctl returns what it prints; the error has that too.
+// systemctl runs systemctl and returns its output. On failure the error includes the output.
 func systemctl(ctx context.Context, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput() //nolint:gosec // fixed arguments but for the names of services
 	text := strings.TrimSpace(string(out))
@@ -82,8 +79,8 @@ func systemctl(ctx context.Context, args ...string) (string, error) {
 	return text, nil
 }
 
-// unitOf reads the service out of /proc/PID/cgroup, where systemd has a
-// hierarchy of its own or the only one.
+// unitOf extracts the service from the content of /proc/PID/cgroup, using the name=systemd or the
+// unified hierarchy.
 func unitOf(cgroups string) string {
 	for line := range strings.Lines(cgroups) {
 		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)

@@ -36,8 +36,8 @@ func TestUnitFileNamesExitStatus(t *testing.T) {
 	}
 }
 
-// TestStaysStoppedWithOlderUnitFile: such a file restarts the daemon whatever its
-// exit status is, unless systemd is asked to stop the service.
+// An older unit file restarts the daemon on any exit status, unless systemd is asked to stop the
+// service.
 func TestStaysStoppedWithOlderUnitFile(t *testing.T) {
 	dir := t.TempDir()
 	asked := filepath.Join(dir, "asked")

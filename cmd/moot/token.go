@@ -16,11 +16,11 @@ import (
 func newToken() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "token",
-		Short: "Make, list and revoke the tokens that machines join with",
-		Long: `A token lets a machine become a member of the cluster: it proves the cluster to
-the machine and the machine to the cluster. Any member can make one, and any
-member can be joined with it. Who has it can become a member, and a member
-holds all of the cluster's keys: keep it as a password.`,
+		Short: "Create, list and revoke join tokens",
+		Long: `A token lets a machine join the cluster. It authenticates the cluster to the
+machine and the machine to the cluster. Any member can create a token, and any
+member accepts it. Anyone who has it can become a member, and members hold all of
+the cluster's keys, so treat it like a password.`,
 		Example: `  sudo moot token create
   sudo moot token list
   sudo moot token revoke 0a1b2c3d4e`,
@@ -35,13 +35,13 @@ func newTokenCreate() *cobra.Command {
 	var output string
 	cmd := &cobra.Command{
 		Use:   "create",
-		Short: "Make a token and print it",
-		Long: `Make a token and print it: the token alone on the standard output, the command
-to use it with on the standard error. It is shown this once.
+		Short: "Create a token and print it",
+		Long: `Create a token. The token goes to standard output, and the join command to standard
+error. The token is shown only once.
 
-With --uses, only so many machines can join with it, whichever members they ask.
-A machine that asks again, as after a crash, counts once; one that leaves does not
-give its use back. During a partition each side counts for itself.`,
+--uses limits how many machines can join with it, across all members. A machine that
+retries, for example after a crash, counts once. A machine that leaves still counts.
+During a partition each side counts separately.`,
 		Example: `  sudo moot token create
   sudo moot token create --ttl 1h --description "the new box in the cellar"
   sudo moot token create --uses 1                # for one machine
@@ -63,24 +63,24 @@ give its use back. During a partition each side counts for itself.`,
 				return printJSON(made)
 			}
 			fmt.Println(made.Token)
-			fmt.Fprintf(os.Stderr, "\n%s, and is shown this once. On the machine that is to join:\n\n  echo %s | sudo moot up --join %s --token-file -\n",
-				goodFor(made.TokenInfo), made.Token, made.Address)
+			fmt.Fprintf(os.Stderr, "\n%s, and is shown only once. On the new machine, run:\n\n  echo %s | sudo moot up --join %s --token-file -\n",
+				validity(made.TokenInfo), made.Token, made.Address)
 			return nil
 		},
 	}
 	opts.addSomeFlags(cmd.Flags(), "state-dir")
-	cmd.Flags().DurationVar(&want.TTL, "ttl", join.DefaultTTL, "how long the token is good for, such as 30m or 72h; 0 for ever")
-	cmd.Flags().IntVar(&want.Uses, "uses", 0, "how many machines can join with the token; 0 for any number")
+	cmd.Flags().DurationVar(&want.TTL, "ttl", join.DefaultTTL, "how long the token is valid, such as 30m or 72h; 0 means no expiry")
+	cmd.Flags().IntVar(&want.Uses, "uses", 0, "how many machines can join with the token; 0 means unlimited")
 	cmd.Flags().StringVar(&want.Description, "description", "", "what the token is for, shown by moot token list")
 	addOutputFlag(cmd.Flags(), &output)
 	return cmd
 }
 
-// goodFor says for how long and for how many machines a new token is good.
-func goodFor(t join.TokenInfo) string {
+// validity describes how long and for how many machines a new token is valid.
+func validity(t join.TokenInfo) string {
 	text := "It never expires"
 	if !t.Expires.IsZero() {
-		text = "It is good until " + t.Expires.Local().Format(time.DateTime)
+		text = "It is valid until " + t.Expires.Local().Format(time.DateTime)
 	}
 	switch t.MaxUses {
 	case 0:
@@ -152,9 +152,9 @@ func newTokenRevoke() *cobra.Command {
 	opts := options{Config: node.DefaultConfig()}
 	cmd := &cobra.Command{
 		Use:   "revoke ID...",
-		Short: "Make tokens useless",
-		Long: `Make tokens useless. A whole token may be given in place of its ID. Machines
-that joined with it stay members; moot remove takes one out.`,
+		Short: "Revoke tokens",
+		Long: `Revoke tokens. You can pass a whole token instead of its ID. Machines that joined
+with it stay members; use moot remove to remove one.`,
 		Example: "  sudo moot token revoke 0a1b2c3d4e",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, ids []string) error {

@@ -12,7 +12,7 @@ func newVersion() *cobra.Command {
 	var output string
 	cmd := &cobra.Command{
 		Use:     "version",
-		Short:   "Print the versions of Moot and of what is built into it",
+		Short:   "Print the versions of Moot and its embedded components",
 		Example: "  moot version\n  moot version -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -25,10 +25,10 @@ func newVersion() *cobra.Command {
 					v.Moot, v.Kubernetes, v.Containerd, v.CoreDNS, v.Go)
 				return nil
 			default:
-				return fmt.Errorf("-o %q: must be json, or left out", output)
+				return fmt.Errorf("-o %q: must be json or omitted", output)
 			}
 		},
 	}
-	cmd.Flags().StringVarP(&output, "output", "o", "", "json for a machine to read")
+	cmd.Flags().StringVarP(&output, "output", "o", "", "output format: json")
 	return cmd
 }

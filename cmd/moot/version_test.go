@@ -9,8 +9,8 @@ import (
 	"github.com/mootkube/moot/node"
 )
 
-// TestKubernetesVersion looks at what one of Kubernetes' packages found when it was
-// initialised.
+// TestKubernetesVersion checks the version that a Kubernetes package read during its
+// initialization.
 func TestKubernetesVersion(t *testing.T) {
 	metrics, err := legacyregistry.DefaultGatherer.Gather()
 	if err != nil {

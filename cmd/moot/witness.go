@@ -29,7 +29,7 @@ the StatefulSets and Jobs of a two-node cluster survive the loss of either node.
 
 A witness runs no pods, needs no root, and holds no key or object of the cluster.
 It stores one small record for each cluster that has its token. The first start
-makes a token. Give the nodes its address and token with the settings witness and
+creates a token. Give the nodes its address and token with the settings witness and
 witness-token-file.
 
 Never restore its directory from a backup. If it is lost, start with an empty one.`,
@@ -41,7 +41,7 @@ Never restore its directory from a backup. If it is lost, start with an empty on
 	}
 	cmd.Flags().StringVar(&opts.listen, "listen", ":"+witness.DefaultPort, "TCP address to listen on, HOST:PORT or :PORT")
 	cmd.Flags().StringVar(&opts.dataDir, "data-dir", "/var/lib/moot-witness", "directory of the witness's records")
-	cmd.Flags().StringVar(&opts.tokenFile, "token-file", "", "file with a token of your own, at least 20 characters (default the one made at the first start)")
+	cmd.Flags().StringVar(&opts.tokenFile, "token-file", "", "file with your own token, at least 20 characters (default the token created at the first start)")
 	return cmd
 }
 
@@ -54,7 +54,7 @@ func (o *witnessOptions) run(ctx context.Context) (err error) {
 	}
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", o.listen)
 	if err != nil {
-		return fmt.Errorf("--listen %q: %w; give a free address, such as :%s", o.listen, err, witness.DefaultPort)
+		return fmt.Errorf("--listen %q: %w; use a free address, such as :%s", o.listen, err, witness.DefaultPort)
 	}
 	defer func() { _ = listener.Close() }() // Serve closes it, too
 	server, err := witness.Open(o.dataDir, slog.New(slog.NewTextHandler(os.Stderr, nil)))
@@ -65,7 +65,7 @@ func (o *witnessOptions) run(ctx context.Context) (err error) {
 	fmt.Printf("witness  listens on %s\n", listener.Addr())
 	if token == "" {
 		token = server.Token()
-		if inJournal(os.Stdout, os.Getenv("JOURNAL_STREAM")) { // which others may read
+		if inJournal(os.Stdout, os.Getenv("JOURNAL_STREAM")) { // others may read the journal
 			fmt.Printf("token    is in %s/witness.json\n", printable(o.dataDir))
 		} else {
 			fmt.Printf("token    %s\n", token)
