@@ -6,9 +6,9 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// The answers below are the messages of the same names in etcd's rpc.proto and
-// kv.proto, whose field numbers they use. Each has its length beside its
-// encoding; TestAnswers holds both to protobuf's own decoder.
+// The types below encode the messages of etcd's rpc.proto and kv.proto, with the same field
+// numbers. Each computes its length and its encoding. TestResponseEncoding checks both against the
+// protobuf library.
 
 // header is ResponseHeader.
 type header struct {
@@ -27,7 +27,7 @@ func (h *header) encode(e *encoder) {
 	e.number(4, h.term())
 }
 
-// term is left out, with the IDs, in headers inside a transaction.
+// term returns the raft term. Headers inside a transaction have no term and no IDs.
 func (h *header) term() uint64 {
 	if h.memberID == 0 {
 		return 0
@@ -49,7 +49,7 @@ func kvLength(kv *store.KeyValue, keysOnly bool) int {
 	return n
 }
 
-// encodeOverhead is more than any tags and lengths around a KeyValue take.
+// encodeOverhead is an upper bound for the tags and lengths of one KeyValue.
 const encodeOverhead = 64
 
 // encodeKV writes a KeyValue as a field.
@@ -85,8 +85,7 @@ func encodeKVs(e *encoder, field byte, kvs []store.KeyValue, keysOnly bool) {
 	}
 }
 
-// rangeAnswer is RangeResponse. Without a header it is a chunk of a stream that
-// is not the last.
+// rangeResponse encodes RangeResponse. All chunks of a stream except the last have no header.
 type rangeAnswer struct {
 	header   *header
 	kvs      []store.KeyValue
@@ -95,7 +94,7 @@ type rangeAnswer struct {
 	count    int64
 }
 
-// newRangeAnswer finishes what the store answered to r.
+// newRangeResponse builds the response to r from the store's result.
 func newRangeAnswer(h *header, r *pb.RangeRequest, res store.RangeResult) *rangeAnswer {
 	if refined(r) {
 		refine(r, &res)
@@ -120,7 +119,7 @@ func (a *rangeAnswer) encode(e *encoder) {
 	e.number(4, uint64(a.count))
 }
 
-// streamAnswer is RangeStreamResponse.
+// streamResponse encodes RangeStreamResponse.
 type streamAnswer struct{ *rangeAnswer }
 
 func (a streamAnswer) length() int { return fieldLength(a.rangeAnswer.length()) }
@@ -130,7 +129,7 @@ func (a streamAnswer) encode(e *encoder) {
 	a.rangeAnswer.encode(e)
 }
 
-// putAnswer is PutResponse.
+// putResponse encodes PutResponse.
 type putAnswer struct {
 	header header
 	prev   []store.KeyValue // none or one
@@ -145,7 +144,7 @@ func (a *putAnswer) encode(e *encoder) {
 	encodeKVs(e, 2, a.prev, false)
 }
 
-// deleteAnswer is DeleteRangeResponse.
+// deleteResponse encodes DeleteRangeResponse.
 type deleteAnswer struct {
 	header  header
 	deleted int64
@@ -162,8 +161,8 @@ func (a *deleteAnswer) encode(e *encoder) {
 	encodeKVs(e, 3, a.prev, false)
 }
 
-// txnAnswer is TxnResponse. Each part is a ResponseOp: one field, whose number
-// says which of the answers above it is.
+// txnResponse encodes TxnResponse. Each part is a ResponseOp: a single field whose number selects
+// one of the responses above.
 type txnAnswer struct {
 	header    header
 	succeeded bool
@@ -219,7 +218,7 @@ func (a *txnAnswer) encode(e *encoder) {
 	}
 }
 
-// eventsAnswer is WatchResponse with events.
+// eventsResponse encodes a WatchResponse with events.
 type eventsAnswer struct {
 	header  header
 	watchID int64

@@ -12,12 +12,12 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// Random answers are encoded by our encoder, decoded by protobuf's, and
-// compared with the message built from the generated types.
+// The test encodes random responses with our encoder, decodes them with the protobuf library, and
+// compares them with messages built from the generated types.
 
 type dice struct{ *rand.Rand }
 
-// bytes are of a length at which the encoder may behave otherwise.
+// bytes returns a value with a length that is an edge case for the encoder.
 func (d dice) bytes() []byte {
 	lengths := []int{0, 1, 20, 127, 128, wholeBytes - 1, wholeBytes, wholeBytes + 1, 3 * blockBytes}
 	b := make([]byte, lengths[d.IntN(len(lengths))])
@@ -172,8 +172,8 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// TestEncodingAllocatesLittle: an answer's own bytes and the list of parts, and
-// nothing a key.
+// TestEncodingAllocatesLittle: encoding allocates the response's own bytes and the list of buffers,
+// and nothing per key.
 func TestEncodingAllocatesLittle(t *testing.T) {
 	kvs := make([]store.KeyValue, 100)
 	for i := range kvs {

@@ -21,8 +21,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// TestGarbageOnTheSocket: strangers who speak something else are hung up on,
-// and everyone else is served as before.
+// TestGarbageOnTheSocket: clients that speak another protocol are disconnected, and other clients
+// are not affected.
 func TestGarbageOnTheSocket(t *testing.T) {
 	s := serve(t, nil)
 	kv := s.kv()
@@ -84,8 +84,8 @@ func TestHugeMessages(t *testing.T) {
 	}
 }
 
-// TestClientThatNeverReads: its watch costs a bounded amount of memory while
-// 100,000 events pass by it, and other clients see them all meanwhile.
+// TestClientThatNeverReads: the client's watch uses bounded memory during 100,000 events, and other
+// clients receive all of them.
 func TestClientThatNeverReads(t *testing.T) {
 	s := serve(t, nil)
 	all := &pb.WatchCreateRequest{Key: []byte("/e/"), RangeEnd: []byte("/e0")}
@@ -119,10 +119,9 @@ func TestClientThatNeverReads(t *testing.T) {
 	if err := group.Wait(); err != nil {
 		t.Fatal(err)
 	}
-	// The store's own bounds are 50,000 entries of history in its index and a
-	// few MB of recent changes; an unbounded queue would hold 100,000 events of
-	// over 500 bytes for the deaf client, twice over once encoded.
-	// What it still compacts is given back in a moment.
+	// The store's limits are 50,000 history entries and a few MB of recent changes. An unbounded
+	// queue would hold 100,000 events of over 500 bytes for the stalled client, and twice that once
+	// encoded. Memory that is still being compacted is freed shortly.
 	grown := func() int64 { return int64(heap()) - int64(before) }
 	for deadline := time.Now().Add(patience); grown() > 48<<20; <-time.After(50 * time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -132,8 +131,8 @@ func TestClientThatNeverReads(t *testing.T) {
 	deaf.drain(last)
 }
 
-// drain reads what is left for a client that comes back to its senses: events
-// in order up to the last, or word that they are compacted.
+// drain resumes reading a stalled watch. It expects events in order up to last, or a compaction
+// response.
 func (w *testWatch) drain(last int64) {
 	w.t.Helper()
 	for seen := int64(0); seen < last; {
@@ -160,7 +159,7 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// TestThousandsOfWatchesOnOneStream: each shows its own key and no other.
+// TestThousandsOfWatchesOnOneStream: each watch gets only its own key's events.
 func TestThousandsOfWatchesOnOneStream(t *testing.T) {
 	s := serve(t, nil)
 	const watches = 3000
@@ -239,8 +238,8 @@ func TestCancelRaces(t *testing.T) {
 	}
 }
 
-// TestClientsThatVanish: watches and requests of connections cut off in the
-// middle leave nothing behind; TestMain counts the goroutines.
+// TestClientsThatVanish: watches and requests of broken connections leak nothing. TestMain counts
+// the goroutines.
 func TestClientsThatVanish(t *testing.T) {
 	s := serve(t, nil)
 	for range 20 {

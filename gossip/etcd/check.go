@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-var errNestedTxn = status.Error(codes.Unimplemented, "a transaction inside a transaction is not served; put its operations into the outer one")
+var errNestedTxn = status.Error(codes.Unimplemented, "nested transactions are not supported; move the operations into the outer transaction")
 
 func checkRange(r *pb.RangeRequest) error {
 	if len(r.GetKey()) == 0 {
@@ -64,7 +64,7 @@ func checkTxn(r *pb.TxnRequest, maxOps int) error {
 		}
 		if c.Result < pb.Compare_EQUAL || c.Result > pb.Compare_NOT_EQUAL ||
 			c.Target < pb.Compare_VERSION || c.Target > pb.Compare_LEASE {
-			return status.Error(codes.InvalidArgument, "a compare has a target or result this API does not know")
+			return status.Error(codes.InvalidArgument, "a compare has an unknown target or result")
 		}
 	}
 	for _, ops := range [2][]*pb.RequestOp{r.Success, r.Failure} {
@@ -97,9 +97,9 @@ func checkOp(op *pb.RequestOp) error {
 	}
 }
 
-// overlaps tells whether a branch puts one key twice, or puts a key that it
-// also deletes: the outcome would hang on the order of operations. Branches
-// are bounded by MaxTxnOps, so comparing all pairs is cheap enough.
+// overlaps reports whether a branch puts a key twice, or both puts and deletes it. The result would
+// then depend on the order of operations. MaxTxnOps limits a branch, so comparing all pairs is
+// cheap enough.
 func overlaps(ops []*pb.RequestOp) bool {
 	if len(ops) < 2 {
 		return false
@@ -121,8 +121,8 @@ func overlaps(ops []*pb.RequestOp) bool {
 	return false
 }
 
-// covers tells whether key is in the range [from, end) with etcd's meaning of
-// an empty end (the one key) and of "\x00" (no end).
+// covers reports whether key is in the range [from, end). As in etcd, an empty end means the single
+// key from, and "\x00" means no upper limit.
 func covers(from, end, key []byte) bool {
 	switch {
 	case len(end) == 0:

@@ -6,10 +6,9 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// answer is a response that writes itself from what the store returned. The
-// answers that carry values are such; all else is protobuf's generated code. It
-// spares a message per key and, since a long value is handed to the transport
-// as it is, the copying of values.
+// directResponse is a response that is encoded directly from the store's result. All responses that
+// carry values are of this kind; the others use generated protobuf code. This saves one message per
+// key, and long values are passed to the transport without a copy.
 type answer interface {
 	// length is the length of the message.
 	length() int
@@ -17,7 +16,7 @@ type answer interface {
 	encode(e *encoder)
 }
 
-// codec is the server's: protobuf's, and answers.
+// codec is the protobuf codec, extended by [directResponse].
 type codec struct{ encoding.CodecV2 }
 
 func newCodec() codec { return codec{encoding.GetCodecV2(proto.Name)} }
@@ -30,15 +29,15 @@ func (c codec) Marshal(v any) (mem.BufferSlice, error) {
 	return c.CodecV2.Marshal(v)
 }
 
-// wholeBytes is from which length on a value is passed on instead of copied.
+// zeroCopyBytes is the length from which a value is passed to the transport without a copy.
 const wholeBytes = 1 << 10
 
-// encoder collects a message in the protobuf wire format, in parts: its own
-// bytes, and values between them that stay where they are.
+// encoder builds a message in the protobuf wire format as a list of buffers: its own bytes,
+// alternating with references to long values.
 type encoder struct {
 	parts   mem.BufferSlice
 	buf     []byte
-	flushed int // what is before it is in parts
+	flushed int // buf[:flushed] is already in parts
 }
 
 // blockBytes is what the encoder allocates at a time for its own bytes.
@@ -58,7 +57,7 @@ func (e *encoder) flush() {
 	}
 }
 
-// reserve makes room for n bytes without moving what is written.
+// reserve makes room for n bytes without moving the bytes written so far.
 func (e *encoder) reserve(n int) {
 	if cap(e.buf)-len(e.buf) < n {
 		e.flush()
@@ -83,7 +82,7 @@ func (e *encoder) varint(n uint64) {
 	e.buf = append(e.buf, byte(n))
 }
 
-// number writes a number field, which zero leaves out.
+// number writes a varint field unless n is zero.
 func (e *encoder) number(field byte, n uint64) {
 	if n != 0 {
 		e.tag(field, wireVarint)
@@ -97,7 +96,7 @@ func (e *encoder) flag(field byte, set bool) {
 	}
 }
 
-// bytes writes a bytes field, which an empty one leaves out.
+// bytes writes a bytes field unless b is empty.
 func (e *encoder) bytes(field byte, b []byte) {
 	if len(b) == 0 {
 		return

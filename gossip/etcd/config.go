@@ -10,21 +10,20 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// Config is what a [Server] needs to know. Start from [DefaultConfig].
+// Config configures a [Server]. Start from [DefaultConfig].
 type Config struct {
-	// Socket is the path of the unix socket to serve on. Its directory must
-	// exist. A socket left behind by a dead process is replaced; one that
-	// answers is an error.
+	// Socket is the path of the unix socket to serve on. Its directory must exist. A socket left
+	// behind by a dead process is replaced. A socket that is in use is an error.
 	Socket string
 	// Listener, if set, is served instead of Socket. The server closes it.
 	Listener net.Listener
 	// Store answers the requests. The caller runs and closes it; it must outlive Run.
 	Store Store
-	// Log receives what an operator should know.
+	// Log receives messages for the operator.
 	Log *slog.Logger
 
-	// Name, ClusterID and MemberID are what Status, MemberList and response
-	// headers show. The IDs must not be zero.
+	// Name, ClusterID and MemberID appear in Status, MemberList and response headers. The IDs must
+	// not be zero.
 	Name                string
 	ClusterID, MemberID uint64
 
@@ -38,19 +37,18 @@ type Config struct {
 	MaxStreams uint32
 	// MaxWatches bounds the watches open on one watch stream.
 	MaxWatches int
-	// ProgressInterval is how often a watch created with progress_notify that
-	// had no event is told the current revision.
+	// ProgressInterval is how often an idle watch with progress_notify is sent the current
+	// revision.
 	ProgressInterval time.Duration
-	// KeepAliveMinTime is how often a client may ping; one that pings more
+	// KeepAliveMinTime is the minimum interval between a client's pings. A client that pings more
 	// often is disconnected.
 	KeepAliveMinTime time.Duration
-	// StopTimeout bounds how long requests under way may take to finish once
-	// Run's context ends.
+	// StopTimeout limits how long running requests may take after Run's context ends.
 	StopTimeout time.Duration
 }
 
-// DefaultConfig returns etcd's own limits where etcd has one, but for the size of
-// requests: see [store.MaxRequestBytes].
+// DefaultConfig returns etcd's limits where etcd has one. The request size is the exception: see
+// [store.MaxRequestBytes].
 func DefaultConfig() Config {
 	return Config{
 		Name:             "moot",
@@ -67,7 +65,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate reports the first thing wrong with the configuration.
+// Validate returns the first error in the configuration.
 func (c *Config) Validate() error {
 	switch {
 	case c.Socket == "" && c.Listener == nil:
@@ -75,7 +73,7 @@ func (c *Config) Validate() error {
 	case c.Socket != "" && c.Listener != nil:
 		return errors.New("validate etcd config: both Socket and Listener are set")
 	case len(c.Socket) > maxSocketPath:
-		return fmt.Errorf("validate etcd config: socket path %q is longer than the %d bytes the kernel takes; use a shorter directory", c.Socket, maxSocketPath)
+		return fmt.Errorf("validate etcd config: socket path %q is longer than the %d bytes that the kernel allows; use a shorter directory", c.Socket, maxSocketPath)
 	case c.Store == nil:
 		return errors.New("validate etcd config: Store is not set")
 	case c.Log == nil:

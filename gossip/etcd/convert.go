@@ -6,8 +6,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// The functions of this file turn requests into the store's. Keys and values
-// are shared, never copied: a decoded request belongs to its handler.
+// The functions in this file convert etcd requests to store requests. Keys and values are shared,
+// not copied, because a handler owns its decoded request.
 
 func toRange(r *pb.RangeRequest) store.RangeRequest {
 	out := store.RangeRequest{

@@ -11,8 +11,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// statusError turns an error of the store into the status error etcd would
-// have answered with.
+// statusError converts a store error to the status error that etcd would return.
 func statusError(err error) error {
 	switch {
 	case err == nil:

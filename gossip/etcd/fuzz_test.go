@@ -13,9 +13,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// FuzzKV gives any message of the KV service that protobuf can decode to a
-// handler over a real store. It must be answered, or refused with a status; and
-// what is answered must encode to what protobuf decodes.
+// FuzzKV passes any decodable KV request to a handler over a real store. The handler must return a
+// status error, or a response that the protobuf library can decode.
 func FuzzKV(f *testing.F) {
 	seed := func(kind byte, m proto.Message) {
 		b, err := proto.Marshal(m)

@@ -18,7 +18,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience is how long a test waits for what must happen.
+// patience is the tests' timeout.
 const patience = 30 * time.Second
 
 // testServer is a running server over a real store.

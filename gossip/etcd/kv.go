@@ -9,7 +9,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// kvService answers the KV service.
+// kvService implements the KV service.
 type kvService struct {
 	identity
 	store           Store
@@ -22,16 +22,15 @@ type identity struct {
 	clusterID, memberID uint64
 }
 
-// raftTerm is shown in headers because clients expect one that is not zero;
-// there is no raft here, so it never moves.
+// raftTerm is the constant term in headers. There is no raft, but clients expect a non-zero term.
 const raftTerm = 1
 
 func (i identity) headerMessage(revision int64) *pb.ResponseHeader {
 	return &pb.ResponseHeader{ClusterId: i.clusterID, MemberId: i.memberID, Revision: revision, RaftTerm: raftTerm}
 }
 
-// kvDesc describes the KV service to gRPC. The generated description wants
-// generated messages for answers, see [answer].
+// kvDesc describes the KV service to gRPC. The generated description cannot be used, because it
+// requires generated response types; see [directResponse].
 func kvDesc() *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: pb.KV_ServiceDesc.ServiceName,
@@ -88,9 +87,9 @@ func (s *kvService) rangeKeys(ctx context.Context, r *pb.RangeRequest) (*rangeAn
 	return newRangeAnswer(&header{s.identity, res.Revision}, r, res), nil
 }
 
-// rangeStream sends one consistent snapshot in chunks. Only the last one
-// carries header, count and more, as in etcd; since a chunk does not know
-// whether another follows, each is held back until the next has arrived.
+// rangeStream sends one consistent snapshot in chunks. As in etcd, only the last chunk carries
+// header, count and more. A chunk does not say whether it is the last, so each is sent only when
+// the next has arrived.
 func (s *kvService) rangeStream(r *pb.RangeRequest, stream grpc.ServerStream) error {
 	if err := checkRangeStream(r); err != nil {
 		return err
@@ -169,9 +168,8 @@ func (s *kvService) txn(ctx context.Context, r *pb.TxnRequest) (*txnAnswer, erro
 	return newTxnAnswer(header{s.identity, res.Revision}, r, res), nil
 }
 
-// compact always waits until the store has recorded the compaction; the
-// request's Physical asks for no more than that here, because the space comes
-// back by the store's own background work.
+// compact waits until the store has recorded the compaction. It ignores the request's Physical
+// flag, because the store frees the space in the background.
 func (s *kvService) compact(ctx context.Context, r *pb.CompactionRequest) (*pb.CompactionResponse, error) {
 	if err := s.store.Compact(ctx, r.Revision); err != nil {
 		return nil, statusError(err)

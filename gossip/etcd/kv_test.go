@@ -26,8 +26,8 @@ func requestDelete(key, end string) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: []byte(key), RangeEnd: []byte(end)}}}
 }
 
-// TestHeaderRevisionIsTheWritesOwn: clients take a write's header revision for
-// the object's version, so others writing meanwhile must not move it.
+// TestHeaderRevisionIsTheWritesOwn: clients use a write's header revision as the object's version,
+// so concurrent writes must not change it.
 func TestHeaderRevisionIsTheWritesOwn(t *testing.T) {
 	kv := serve(t, nil).kv()
 	group, ctx := errgroup.WithContext(t.Context())
@@ -55,8 +55,8 @@ func TestHeaderRevisionIsTheWritesOwn(t *testing.T) {
 	}
 }
 
-// TestOptimisticPutsLoseNothing: of those that try to replace one version, one
-// wins, and the losers are told the version that did.
+// TestOptimisticPutsLoseNothing: when several clients replace the same version, one wins and the
+// others get the winning version.
 func TestOptimisticPutsLoseNothing(t *testing.T) {
 	kv := serve(t, nil).kv()
 	const clients, each = 8, 50
@@ -170,7 +170,7 @@ func collectStream(t *testing.T, kv pb.KVClient, r *pb.RangeRequest) (whole *pb.
 	}
 }
 
-// TestRangeStreamSaysWhenTheLimitCut: a client pages on by More and Count.
+// TestRangeStreamReportsTruncation: a client pages by More and Count.
 func TestRangeStreamSaysWhenTheLimitCut(t *testing.T) {
 	s := serve(t, nil)
 	for i := range 7 {
@@ -216,12 +216,12 @@ func TestRefusedTransactions(t *testing.T) {
 		code codes.Code
 		text string
 	}{
-		"nested":          {&pb.TxnRequest{Success: []*pb.RequestOp{inner}}, codes.Unimplemented, "put its operations into the outer one"},
-		"nested, else":    {&pb.TxnRequest{Failure: []*pb.RequestOp{inner}}, codes.Unimplemented, "put its operations into the outer one"},
+		"nested":          {&pb.TxnRequest{Success: []*pb.RequestOp{inner}}, codes.Unimplemented, "move the operations into the outer transaction"},
+		"nested, else":    {&pb.TxnRequest{Failure: []*pb.RequestOp{inner}}, codes.Unimplemented, "move the operations into the outer transaction"},
 		"129 operations":  {&pb.TxnRequest{Failure: many}, codes.InvalidArgument, rpctypes.ErrorDesc(rpctypes.ErrGRPCTooManyOps)},
 		"put twice":       {&pb.TxnRequest{Success: []*pb.RequestOp{requestPut("/a", ""), requestPut("/a", "")}}, codes.InvalidArgument, rpctypes.ErrorDesc(rpctypes.ErrGRPCDuplicateKey)},
 		"put and delete":  {&pb.TxnRequest{Success: []*pb.RequestOp{requestPut("/b", ""), requestDelete("/a", "/c")}}, codes.InvalidArgument, rpctypes.ErrorDesc(rpctypes.ErrGRPCDuplicateKey)},
-		"unknown compare": {&pb.TxnRequest{Compare: []*pb.Compare{{Key: []byte("/a"), Target: 17}}}, codes.InvalidArgument, "does not know"},
+		"unknown compare": {&pb.TxnRequest{Compare: []*pb.Compare{{Key: []byte("/a"), Target: 17}}}, codes.InvalidArgument, "unknown target or result"},
 	} {
 		_, err := kv.Txn(t.Context(), c.txn)
 		if s := status.Convert(err); s.Code() != c.code || !strings.Contains(s.Message(), c.text) {

@@ -12,10 +12,10 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// maxLeaseTTL, in seconds, is etcd's.
+// maxLeaseTTL is etcd's limit, in seconds.
 const maxLeaseTTL = 9_000_000_000
 
-// leaseService answers the Lease service.
+// leaseService implements the Lease service.
 type leaseService struct {
 	pb.UnsafeLeaseServer
 	identity
@@ -31,7 +31,7 @@ func (s *leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) 
 	for id == 0 {
 		id = rand.Int64()
 	}
-	// etcd, too, raises what is shorter than it can keep.
+	// etcd also rounds a TTL up to its minimum.
 	lease, err := s.store.Grant(ctx, id, max(r.TTL, 1))
 	if err != nil {
 		return nil, statusError(err)
@@ -46,8 +46,8 @@ func (s *leaseService) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest
 	return &pb.LeaseRevokeResponse{Header: s.headerMessage(s.store.Revision())}, nil
 }
 
-// LeaseKeepAlive answers each request of the stream in turn. A lease that does
-// not exist is answered with a TTL of zero, which is how clients learn it.
+// LeaseKeepAlive answers the stream's requests in order. A TTL of zero tells the client that the
+// lease does not exist.
 func (s *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	return s.streams.serve(stream.Context(), func(context.Context, func(error)) error {
 		for {

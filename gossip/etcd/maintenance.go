@@ -8,23 +8,23 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// servedVersion is the etcd version whose API this is, not the version of this
-// program. kube-apiserver switches WatchList, consistent reads from its cache
-// and manual progress off, without a word, below 3.5.13; RangeStream is 3.7's.
+// servedVersion is the version of the etcd API that is served, not Moot's version. Below 3.5.13
+// kube-apiserver silently disables WatchList, consistent reads from its cache and progress
+// requests. RangeStream needs 3.7.
 const servedVersion = "3.7.2"
 
-// storageVersion is the etcd data schema the version stands for.
+// storageVersion is the etcd data schema that belongs to servedVersion.
 const storageVersion = "3.7.0"
 
-// maintenanceService answers what is served of the Maintenance service.
+// maintenanceService implements the supported methods of the Maintenance service.
 type maintenanceService struct {
 	pb.UnimplementedMaintenanceServer
 	identity
 	store Store
 }
 
-// Status shows this node as a healthy cluster of one: every node is a whole
-// member and answers by itself, so it is its own leader.
+// Status presents this node as a healthy single-member etcd cluster that is its own leader, because
+// every node serves the whole API.
 func (s *maintenanceService) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
 	revision, size := s.store.Revision(), s.store.Size()
 	return &pb.StatusResponse{
@@ -41,16 +41,16 @@ func (s *maintenanceService) Status(context.Context, *pb.StatusRequest) (*pb.Sta
 	}, nil
 }
 
-// Alarm lists alarms, of which there are none: a full disk is answered to the
-// writes that meet it and clears itself when there is room.
+// Alarm lists alarms, and there are never any. On a full disk writes fail, and they work again as
+// soon as there is space.
 func (s *maintenanceService) Alarm(_ context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
 	if r.Action != pb.AlarmRequest_GET {
-		return nil, status.Error(codes.Unimplemented, "alarms cannot be raised or cleared by hand; free disk space and writes go on by themselves")
+		return nil, status.Error(codes.Unimplemented, "alarms cannot be raised or cleared manually; writes resume automatically when there is free disk space")
 	}
 	return &pb.AlarmResponse{Header: s.headerMessage(s.store.Revision())}, nil
 }
 
-// clusterService answers what is served of the Cluster service.
+// clusterService implements the supported methods of the Cluster service.
 type clusterService struct {
 	pb.UnimplementedClusterServer
 	identity

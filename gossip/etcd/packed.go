@@ -12,20 +12,19 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// The API server's etcd client sends no message of more than 2 MiB, whatever the
-// server takes. That is enough for protocol buffers. The same object in JSON may be
-// longer: a control character in a string takes six bytes, a quotation mark two. So
-// a large value is compressed on its way from the client, and is stored as it was.
+// The API server's etcd client never sends a message above 2 MiB, whatever the server accepts. That
+// is enough for protocol buffers, but the same object can be larger in JSON: a control character in
+// a string takes six bytes, a quotation mark two. So the client compresses (packs) large values,
+// and the server unpacks them before storing them.
 
-// packedMark begins a packed value. No other value begins like this.
+// packedPrefix starts a packed value. No other value starts like this.
 const packedMark = "\x00moot:zstd\x00"
 
-// packFrom is from which size on values are packed. It leaves room for the rest of
-// the request.
+// packFrom is the size from which values are packed. It leaves room for the rest of the request.
 const packFrom = 3 << 19
 
-// Pack returns a value as a client should put it: itself, or compressed when it may
-// be too large for the client.
+// Pack prepares a value for a put. It compresses the value if it may be too large for the client,
+// and otherwise returns it unchanged.
 func Pack(value []byte) ([]byte, error) {
 	if len(value) < packFrom {
 		return value, nil
@@ -37,7 +36,7 @@ func Pack(value []byte) ([]byte, error) {
 	return encoder.EncodeAll(value, []byte(packedMark)), encoder.Close()
 }
 
-// unpack undoes [Pack]. It takes at most as much memory as a value may have.
+// unpack reverses [Pack]. Its memory use is limited to the maximum request size.
 func (s *kvService) unpack(value []byte) ([]byte, error) {
 	packed, ok := bytes.CutPrefix(value, []byte(packedMark))
 	if !ok {
@@ -53,12 +52,12 @@ func (s *kvService) unpack(value []byte) ([]byte, error) {
 	case errors.Is(err, zstd.ErrDecoderSizeExceeded), errors.Is(err, zstd.ErrWindowSizeExceeded):
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	case err != nil:
-		return nil, status.Errorf(codes.InvalidArgument, "a value is marked as packed and is not: %v", err)
+		return nil, status.Errorf(codes.InvalidArgument, "cannot decompress a value that is marked as packed: %v", err)
 	}
 	return out, nil
 }
 
-// unpackAll unpacks what the operations put.
+// unpackAll unpacks the values of all puts.
 func (s *kvService) unpackAll(branches ...[]*pb.RequestOp) (err error) {
 	for _, ops := range branches {
 		for _, op := range ops {

@@ -26,8 +26,8 @@ func (s *testServer) client() *clientv3.Client {
 	return c
 }
 
-// TestLargeObjects: what fits into etcd as protocol buffers is taken in JSON, however
-// long that makes it, and comes back as it was.
+// TestLargeObjects: an object that fits into etcd as protocol buffers is accepted as JSON, however
+// large that is, and is read back unchanged.
 func TestLargeObjects(t *testing.T) {
 	s := serve(t, nil)
 	c := s.client()
@@ -64,8 +64,7 @@ func TestLargeObjects(t *testing.T) {
 	}
 }
 
-// TestPackedTooLarge: what is packed is held to the same limit, and only what is
-// packed is unpacked.
+// TestPackedTooLarge: packed values have the same size limit, and other values are not unpacked.
 func TestPackedTooLarge(t *testing.T) {
 	s := serve(t, nil)
 	kv := s.kv()

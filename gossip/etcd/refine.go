@@ -10,8 +10,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// keyOrdered tells whether the store's own order, ascending by key, is the one
-// asked for. A target without an order counts as ascending by that target.
+// keyOrdered reports whether the request asks for the store's order, ascending by key. A sort
+// target without an order means ascending by that target.
 func keyOrdered(r *pb.RangeRequest) bool {
 	return r.SortTarget == pb.RangeRequest_KEY && r.SortOrder != pb.RangeRequest_DESCEND
 }
@@ -21,14 +21,14 @@ func revisionFiltered(r *pb.RangeRequest) bool {
 		r.MinCreateRevision != 0 || r.MaxCreateRevision != 0
 }
 
-// refined tells whether the answer needs work the store does not do, and so
-// has to be read whole before the limit applies.
+// needsSortOrFilter reports whether the request needs sorting or filtering, which the store does
+// not do. The whole range must then be read before the limit is applied.
 func refined(r *pb.RangeRequest) bool {
 	return !keyOrdered(r) || revisionFiltered(r)
 }
 
-// refine filters, sorts and cuts a whole answer as the request asks. The count
-// stays that of the range, as in etcd.
+// sortAndFilter filters, sorts and truncates a complete result. As in etcd, Count remains the
+// number of keys in the range.
 func refine(r *pb.RangeRequest, res *store.RangeResult) {
 	res.KVs = slices.DeleteFunc(res.KVs, func(kv store.KeyValue) bool {
 		return r.MaxModRevision != 0 && kv.ModRevision > r.MaxModRevision ||

@@ -9,13 +9,13 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// refusals says, for each method of the API that is not served, what to do
-// instead. A service without a method stands for all its methods.
+// unsupportedMethods maps each unsupported method to advice on what to do instead. A service name
+// stands for all its methods.
 func refusals() map[string]string {
 	const (
 		backup  = "copy the data directory of a stopped node, or of a file system snapshot"
-		members = "nodes join and leave by themselves, see moot up"
-		access  = "there is no etcd user database; access is by the socket's file mode, users and roles are Kubernetes RBAC's"
+		members = "Moot manages membership, see moot up"
+		access  = "there is no etcd user database; the socket's file mode controls access, and Kubernetes RBAC manages users and roles"
 	)
 	return map[string]string{
 		"/etcdserverpb.Auth": access,
@@ -27,14 +27,14 @@ func refusals() map[string]string {
 
 		"/etcdserverpb.Maintenance/Defragment": "the store reclaims space in the background; compact to let it drop history",
 		"/etcdserverpb.Maintenance/Snapshot":   backup,
-		"/etcdserverpb.Maintenance/Hash":       "nodes keep histories of their own, so hashes of etcd's kind never agree; moot status compares replicas",
-		"/etcdserverpb.Maintenance/HashKV":     "nodes keep histories of their own, so hashes of etcd's kind never agree; moot status compares replicas",
+		"/etcdserverpb.Maintenance/Hash":       "etcd's hashes are not comparable between nodes; use moot status to compare replicas",
+		"/etcdserverpb.Maintenance/HashKV":     "etcd's hashes are not comparable between nodes; use moot status to compare replicas",
 		"/etcdserverpb.Maintenance/MoveLeader": "there is no raft leader; every node serves reads and writes",
-		"/etcdserverpb.Maintenance/Downgrade":  "there is no cluster version to lower; install the older program",
+		"/etcdserverpb.Maintenance/Downgrade":  "there is no cluster version to lower; install the older binary",
 	}
 }
 
-// refuse answers every method that is not registered.
+// unsupportedHandler handles every method that is not registered.
 func refuse() grpc.StreamHandler {
 	reasons := refusals()
 	return func(_ any, stream grpc.ServerStream) error {
@@ -50,7 +50,7 @@ func refuse() grpc.StreamHandler {
 	}
 }
 
-// serviceOf cuts the method off a full method name.
+// serviceOf returns the service part of a full method name.
 func serviceOf(method string) string {
 	for i := len(method) - 1; i > 0; i-- {
 		if method[i] == '/' {
@@ -60,8 +60,8 @@ func serviceOf(method string) string {
 	return method
 }
 
-// served returns the description of a service with only the named methods, so
-// that the others reach refuse.
+// onlyMethods returns a service description with only the named methods. The others reach
+// unsupportedHandler.
 func served(desc grpc.ServiceDesc, methods ...string) *grpc.ServiceDesc {
 	desc.Methods = slices.DeleteFunc(slices.Clone(desc.Methods), func(m grpc.MethodDesc) bool {
 		return !slices.Contains(methods, m.MethodName)

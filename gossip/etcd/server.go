@@ -18,12 +18,12 @@ import (
 	"google.golang.org/grpc/keepalive"
 )
 
-// framingBytes is what a message may be longer than its keys and values, as in etcd.
+// framingBytes is the allowed overhead of a message beyond its keys and values, as in etcd.
 const framingBytes = 512 << 10
 
-// streamWorkers is how many goroutines wait for requests; each watch takes one
-// up, and beyond them a request gets one of its own. There are about as many
-// watches as kinds of objects.
+// streamWorkers is the size of gRPC's worker pool. Each watch stream occupies one worker, and there
+// are about as many of them as resource types. If all workers are busy, a request gets a new
+// goroutine.
 const streamWorkers = 256
 
 // Server serves the API. Its zero value is not usable; see [New].
@@ -33,7 +33,7 @@ type Server struct {
 	ready   chan struct{}
 }
 
-// New checks the configuration and returns a server that does nothing yet.
+// New validates the configuration and returns a server. It starts nothing.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -44,9 +44,8 @@ func New(cfg Config) (*Server, error) {
 // Ready is closed once connections are accepted.
 func (s *Server) Ready() <-chan struct{} { return s.ready }
 
-// Run serves until ctx ends or the socket fails. It may be called once. On a
-// cancelled ctx it ends the streams, lets requests under way finish for up to
-// Config.StopTimeout, and returns nil.
+// Run serves until ctx ends or the socket fails. It may be called once. When ctx ends, it closes
+// the streams, waits up to Config.StopTimeout for running requests, and returns nil.
 func (s *Server) Run(ctx context.Context) error {
 	listener := s.cfg.Listener
 	if listener == nil {
@@ -59,7 +58,7 @@ func (s *Server) Run(ctx context.Context) error {
 	s.register(g)
 	healthServer := health.NewServer()
 	grpc_health_v1.RegisterHealthServer(g, healthServer)
-	s.cfg.Log.Info("etcd API is served", "address", listener.Addr().String())
+	s.cfg.Log.Info("serving the etcd API", "address", listener.Addr().String())
 	close(s.ready)
 
 	group, ctx := errgroup.WithContext(ctx)
@@ -87,8 +86,8 @@ func (s *Server) Run(ctx context.Context) error {
 func (s *Server) options() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ForceServerCodecV2(newCodec()),
-		// Fixed windows: gRPC else measures the connection with a ping for every
-		// request that is not pipelined, which a local socket has no use for.
+		// Use fixed windows. Otherwise gRPC measures the connection with a ping for every request
+		// that is not pipelined, which is useless on a local socket.
 		grpc.InitialWindowSize(1 << 20),
 		grpc.InitialConnWindowSize(4 << 20),
 		// kube-apiserver opens a connection for every resource, most of them idle.
@@ -96,7 +95,7 @@ func (s *Server) options() []grpc.ServerOption {
 		grpc.MaxRecvMsgSize(s.cfg.MaxRequestBytes + framingBytes),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.MaxConcurrentStreams(s.cfg.MaxStreams),
-		// A goroutine for each request would grow its stack anew each time.
+		// A new goroutine per request would have to grow its stack each time.
 		grpc.NumStreamWorkers(streamWorkers),
 		grpc.UnknownServiceHandler(refuse()),
 		grpc.WaitForHandlers(true),
@@ -116,16 +115,15 @@ func (s *Server) clientURL() string {
 	return "http://" + addr.String()
 }
 
-// streams lets handlers of streams without an end of their own stop with the server.
+// streams stops the handlers of long-lived streams when the server stops.
 type streams struct {
 	stopping chan struct{}
 	running  sync.WaitGroup
 }
 
-// serve runs handle, which reads a stream until it fails, and returns when it
-// does, when something calls fail, when the client has gone, or when the server
-// stops. In all but the first case handle is told by its context and by the
-// stream, which ends with the handler, and is waited for by Server.Run.
+// serve runs handle, which reads a stream until it fails. serve returns when handle returns, fail
+// is called, the client disconnects or the server stops. In the last three cases handle is still
+// running. Its context and its stream then end, and Server.Run waits for it.
 func (s *streams) serve(ctx context.Context, handle func(ctx context.Context, fail func(error)) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -76,7 +76,7 @@ func TestListen(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := listen(t.Context(), path); err == nil || !strings.Contains(err.Error(), "another process serves there") {
+	if _, err := listen(t.Context(), path); err == nil || !strings.Contains(err.Error(), "another process is listening") {
 		t.Errorf("a second server on the socket: %v", err)
 	}
 	if err := first.Close(); err != nil {
@@ -101,8 +101,8 @@ func TestListen(t *testing.T) {
 	}
 }
 
-// TestEveryMethodIsServedOrRefused goes through the whole API: what is not
-// served must say so, and what to do instead.
+// TestEveryMethodIsServedOrRefused calls every method of the API. An unsupported one must say so,
+// and say what to do instead.
 func TestEveryMethodIsServedOrRefused(t *testing.T) {
 	conn := serve(t, nil).dial()
 	served, refused := 0, 0
@@ -192,7 +192,7 @@ func TestStatusAndMembers(t *testing.T) {
 	}
 }
 
-// TestStopEndsStreams: streams that would go on for ever do not hold up the end.
+// TestStopEndsStreams: open streams do not block the shutdown.
 func TestStopEndsStreams(t *testing.T) {
 	s := serve(t, func(_ *store.Config, c *Config) { c.StopTimeout = time.Hour })
 	w := s.watch(&pb.WatchCreateRequest{Key: []byte("/a")})

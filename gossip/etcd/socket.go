@@ -11,12 +11,11 @@ import (
 	"syscall"
 )
 
-// maxSocketPath is the room sockaddr_un has for a path on Linux, less its end.
+// maxSocketPath is the longest path in a Linux sockaddr_un, without the terminating zero.
 const maxSocketPath = 107
 
-// listen opens the unix socket with mode 0600. The socket is bound under a
-// temporary name in the same directory and renamed once its mode is right, so
-// that there is no moment at which a stranger could connect.
+// listen opens the unix socket with mode 0600. It binds the socket in a private temporary
+// directory, sets the mode and then renames it, so that no other user can ever connect.
 func listen(ctx context.Context, path string) (net.Listener, error) {
 	if err := removeStale(ctx, path); err != nil {
 		return nil, err
@@ -57,13 +56,13 @@ func removeStale(ctx context.Context, path string) error {
 	conn, err := (&net.Dialer{}).DialContext(ctx, "unix", path)
 	if err == nil {
 		_ = conn.Close()
-		return fmt.Errorf("listen on %s: another process serves there; stop it first", path)
+		return fmt.Errorf("listen on %s: another process is listening on it; stop it first", path)
 	}
 	if !errors.Is(err, syscall.ECONNREFUSED) {
-		return fmt.Errorf("listen on %s: probe the socket in the way: %w", path, err)
+		return fmt.Errorf("listen on %s: probe the existing socket: %w", path, err)
 	}
 	if err := os.Remove(path); err != nil {
-		return fmt.Errorf("listen on %s: remove the dead socket: %w", path, err)
+		return fmt.Errorf("listen on %s: remove the stale socket: %w", path, err)
 	}
 	return nil
 }

@@ -6,12 +6,12 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// Store is the part of a [store.Store] this API is served from.
+// Store is the part of [store.Store] that the server uses.
 type Store interface {
 	Txn(ctx context.Context, txn store.Txn) (store.TxnResult, error)
 	Range(ctx context.Context, r store.RangeRequest) (store.RangeResult, error)
 	RangeStream(ctx context.Context, r store.RangeRequest, emit func(store.RangeResult) error) error
-	// Fresh waits until what is read next has all that was acknowledged anywhere.
+	// Fresh waits until the next read sees every write that any member has acknowledged.
 	Fresh(ctx context.Context) error
 	Watch(ctx context.Context, r store.WatchRequest) (*store.Watcher, error)
 	Compact(ctx context.Context, revision int64) error

@@ -15,10 +15,10 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// noWatch is the watch ID of responses that belong to no watch or to all.
+// noWatch is the watch ID of responses that concern no watch, or all watches.
 const noWatch = -1
 
-// watchService answers the Watch service.
+// watchService implements the Watch service.
 type watchService struct {
 	pb.UnsafeWatchServer
 	identity
@@ -31,19 +31,19 @@ type watchService struct {
 // watchStream is one open stream and the watches created on it.
 type watchStream struct {
 	*watchService
-	ctx     context.Context // ends with the stream; kept because the goroutines of watches need it
+	ctx     context.Context // ends with the stream; stored for the watches' goroutines
 	fail    func(error)     // ends the stream
 	stream  pb.Watch_WatchServer
 	running sync.WaitGroup
 
-	// mu is held while sending: gRPC takes one sender at a time, and what is
-	// sent must agree with the fields below. A client that does not read
-	// keeps whoever sends waiting, and with it the stream, but nothing else.
+	// mu is held while sending, because gRPC allows one sender at a time and responses must agree
+	// with the fields below. A client that does not read blocks the sender and this stream, but
+	// nothing else.
 	mu      sync.Mutex
 	watches map[int64]*watch
 	nextID  int64
 	round   progressRound
-	sent    int64 // the latest revision that any watch has been told
+	sent    int64 // the highest revision sent to any watch
 }
 
 // watch is one watch of a stream.
@@ -56,20 +56,20 @@ type watch struct {
 	notify          bool
 
 	// Guarded by watchStream.mu.
-	gone      bool // cancelled or ended: nothing may be sent any more
+	gone      bool // cancelled or ended: nothing more may be sent
 	active    bool // had an event since the last progress tick
-	notifyDue bool // a tick asked for progress that has not come yet
+	notifyDue bool // a tick has requested progress, which has not arrived yet
 	roundDue  bool // the round waits for this watch
 }
 
-// Watch serves one stream until the client leaves.
+// Watch serves one stream until the client disconnects.
 func (s *watchService) Watch(stream pb.Watch_WatchServer) error {
 	return s.streams.serve(stream.Context(), func(ctx context.Context, fail func(error)) error {
 		ws := &watchStream{watchService: s, ctx: ctx, fail: fail, stream: stream, watches: make(map[int64]*watch)}
 		ws.running.Go(ws.tick)
 		err := ws.receive()
 		if err == nil {
-			// The client has no more requests but may go on listening.
+			// The client has closed its sending side but may still receive.
 			<-ctx.Done()
 			err = context.Cause(ctx)
 		}
@@ -104,12 +104,12 @@ func (ws *watchStream) receive() error {
 	}
 }
 
-// create opens a watch and answers with its ID before any of its events. What
-// is wrong with the request cancels the watch, not the stream.
+// create opens a watch and sends its ID before any of its events. An invalid request cancels the
+// watch, not the stream.
 func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	// Read first: whatever comes after this revision is the watch's to show.
+	// Read the revision first: the watch must deliver everything after it.
 	revision := ws.store.Revision()
 	key := r.Key
 	if len(key) == 0 {
@@ -145,14 +145,14 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	ws.watches[id] = w
 	ws.running.Go(func() { ws.forward(w) })
 	if ws.round.active {
-		// The round's answer is for all watches, so it must wait for this one too.
+		// The progress response covers all watches, so the round must wait for this one too.
 		return ws.startRoundLocked()
 	}
 	return nil
 }
 
-// refuseLocked returns why the watch cannot be created, in etcd's words where
-// etcd has them.
+// rejectReasonLocked returns why the watch cannot be created, or "". It uses etcd's text where etcd
+// has one.
 func (ws *watchStream) refuseLocked(r *pb.WatchCreateRequest, key []byte) string {
 	end := r.RangeEnd
 	switch {
@@ -183,9 +183,9 @@ func (ws *watchStream) idLocked(wanted int64) int64 {
 	return id
 }
 
-// sendCompactedLocked ends a watch whose start is out of reach. What only memory
-// holds has no past before the store was opened, compacted or not, and a client
-// that is told of no compaction takes the end for its own doing.
+// sendCompactedLocked cancels a watch whose start revision is not available. Memory-only keys have
+// no history from before the store was opened, even without a compaction. The response must still
+// name a compact revision, or the client assumes that it cancelled the watch itself.
 func (ws *watchStream) sendCompactedLocked(id, start int64) error {
 	compacted := ws.store.CompactRevision()
 	if compacted <= start {
@@ -199,7 +199,7 @@ func (ws *watchStream) sendCompactedLocked(id, start int64) error {
 	})
 }
 
-// cancel ends a watch at the client's wish. Nothing of it is sent after the answer.
+// cancel ends a watch at the client's request. Nothing is sent for the watch after the response.
 func (ws *watchStream) cancel(id int64) error {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -214,7 +214,7 @@ func (ws *watchStream) cancel(id int64) error {
 	return ws.removeLocked(w)
 }
 
-// removeLocked forgets a watch and, if the round waited for it, goes on without it.
+// removeLocked removes a watch. A progress round that waited for it continues without it.
 func (ws *watchStream) removeLocked(w *watch) error {
 	w.gone = true
 	delete(ws.watches, w.id)
@@ -225,7 +225,7 @@ func (ws *watchStream) removeLocked(w *watch) error {
 }
 
 func (ws *watchStream) closeAll() {
-	// The stream has ended, so whoever holds the lock does not stay in Send.
+	// The stream has ended, so a Send that holds the lock returns soon.
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
 	for _, w := range ws.watches {
@@ -234,7 +234,7 @@ func (ws *watchStream) closeAll() {
 	}
 }
 
-// tick asks for progress of the quiet watches that want to be notified.
+// tick periodically requests progress for idle watches with progress_notify.
 func (ws *watchStream) tick() {
 	// The jitter keeps streams opened together from being notified together.
 	interval := ws.progressInterval + rand.N(ws.progressInterval/10+1)

@@ -9,11 +9,11 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// maxResponseBytes is about how long a watch response may get before the rest
-// of a batch goes into another one.
+// maxResponseBytes is the approximate size limit of a watch response. The rest of a batch goes into
+// the next response.
 const maxResponseBytes = 1 << 20
 
-// forward sends what the store delivers for w until either side ends it.
+// forward sends the store's batches for w until the store or the client ends the watch.
 func (ws *watchStream) forward(w *watch) {
 	for batch := range w.source.Events() {
 		var err error
@@ -32,9 +32,9 @@ func (ws *watchStream) forward(w *watch) {
 	}
 }
 
-// deliver sends the events the client asked for, in as many responses as their
-// size needs. The header's revision is that of the response's last event:
-// everything up to it has then been shown.
+// deliver sends the events that the client asked for, in several responses if they are large. A
+// header carries the revision of the response's last event, so everything up to that revision has
+// been sent.
 func (ws *watchStream) deliver(w *watch, events []store.Event) error {
 	for len(events) > 0 {
 		n, size := 0, 0
@@ -51,7 +51,7 @@ func (ws *watchStream) deliver(w *watch, events []store.Event) error {
 	return nil
 }
 
-// deliverSome sends one response and returns how many events are done with.
+// deliverSome sends at most one response and returns the number of events it consumed.
 func (ws *watchStream) deliverSome(w *watch, events []store.Event) (int, error) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -79,8 +79,8 @@ func eventSize(e *store.Event, prevKV bool) int {
 	return size
 }
 
-// wanted leaves out, in place, what the client did not ask for. A batch is the
-// receiver's to change.
+// filter removes the events that the client did not ask for. It works in place, because the
+// receiver owns a batch.
 func (w *watch) wanted(events []store.Event) []store.Event {
 	if !w.noPut && !w.noDelete && events[0].KV.ModRevision >= w.start {
 		return events
@@ -92,8 +92,7 @@ func (w *watch) wanted(events []store.Event) []store.Event {
 	})
 }
 
-// ended answers a watch that the store ended. If the client did, nothing is
-// left to say.
+// ended tells the client that the store has ended a watch. It sends nothing if the client ended it.
 func (ws *watchStream) ended(w *watch) error {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()

@@ -6,23 +6,21 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// progressRound answers one progress request of the client, which asks up to
-// which revision all watches of the stream have seen everything. Every watch
-// is asked for a progress mark that comes in order behind its events; the
-// answer is the least of the marks, sent once all have come, and so never
-// ahead of an event.
+// progressRound answers one progress request, which asks up to which revision all watches of the
+// stream have received all events. Each watch is asked for a progress mark, which arrives in order
+// after its events. Once all marks have arrived, the lowest is sent, so the response is never ahead
+// of an event.
 //
-// Some watches may have been sent later events by then, while others had much to
-// catch up with. The answer must not be behind these either. So a second pass
-// follows in that case, in which no watch gets events after the revision that is
-// to be the answer. All have caught up, so this takes no longer than a few messages.
+// The response must not be behind an event either. But while one watch catches up, another may be
+// sent later events. In that case a second pass follows. It chooses the response's revision first
+// and pauses all later events. All watches have caught up by then, so it takes only a few messages.
 type progressRound struct {
 	active   bool
-	again    bool          // asked once more meanwhile: another round follows
-	wanted   int64         // the store's revision when the pass began; older marks are of an earlier question
-	waiting  int           // watches whose mark has not come
-	revision int64         // least mark so far
-	held     chan struct{} // in a second pass: closed at its end
+	again    bool // another request has arrived: another round follows
+	wanted   int64 // the store's revision when the pass began; lower marks answer earlier requests
+	waiting  int // number of watches whose mark has not arrived
+	revision int64 // lowest mark so far
+	held     chan struct{} // set during a second pass and closed at its end
 }
 
 func (ws *watchStream) requestProgress() error {
@@ -35,9 +33,8 @@ func (ws *watchStream) requestProgress() error {
 	return ws.startRoundLocked()
 }
 
-// startRoundLocked begins a round, or begins the present one anew. As in etcd
-// there is no answer while a watch waits for a revision yet to come, since
-// the answer would move it back.
+// startRoundLocked starts a round, or restarts the current one. As in etcd, there is no response
+// while a watch waits for a future revision, because the response would move that watch back.
 func (ws *watchStream) startRoundLocked() error {
 	ws.endRoundLocked()
 	wanted := ws.store.Revision()
@@ -54,7 +51,7 @@ func (ws *watchStream) startRoundLocked() error {
 	return nil
 }
 
-// askAllLocked begins a pass of the round.
+// askAllLocked starts a pass of the round.
 func (ws *watchStream) askAllLocked(wanted int64) {
 	ws.round.wanted, ws.round.waiting = wanted, len(ws.watches)
 	for _, w := range ws.watches {
@@ -63,7 +60,7 @@ func (ws *watchStream) askAllLocked(wanted int64) {
 	}
 }
 
-// endRoundLocked forgets the round and lets events pass.
+// endRoundLocked clears the round and resumes paused events.
 func (ws *watchStream) endRoundLocked() {
 	if ws.round.held != nil {
 		close(ws.round.held)
@@ -74,8 +71,7 @@ func (ws *watchStream) endRoundLocked() {
 	}
 }
 
-// progressed takes a progress mark of w: all its events up to revision have
-// been sent.
+// progressed handles a progress mark of w: all its events up to revision have been sent.
 func (ws *watchStream) progressed(w *watch, revision int64) error {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
@@ -83,7 +79,7 @@ func (ws *watchStream) progressed(w *watch, revision int64) error {
 		return nil
 	}
 	if ws.round.held != nil {
-		revision = min(revision, ws.round.wanted) // nor is any watch told of more
+		revision = min(revision, ws.round.wanted) // progress notifications are paused at that revision too
 	}
 	if w.notifyDue && revision >= w.start-1 {
 		w.notifyDue, ws.sent = false, max(ws.sent, revision)
@@ -95,8 +91,8 @@ func (ws *watchStream) progressed(w *watch, revision int64) error {
 		return nil
 	}
 	if revision < ws.round.wanted {
-		// A mark asked for earlier, or the store shows a revision to readers
-		// a moment before it has handed it to its watchers.
+		// The mark answers an earlier request, or the store has made a revision visible to readers
+		// but not yet passed it to watchers.
 		w.source.Progress()
 		return nil
 	}
@@ -104,8 +100,8 @@ func (ws *watchStream) progressed(w *watch, revision int64) error {
 	return ws.reportedLocked(w)
 }
 
-// reportedLocked notes that the round need not wait for w any more, and
-// answers the client after the last one.
+// reportedLocked records that the round no longer waits for w. After the last watch it responds to
+// the client.
 func (ws *watchStream) reportedLocked(w *watch) error {
 	w.roundDue = false
 	ws.round.waiting--
@@ -130,9 +126,9 @@ func (ws *watchStream) reportedLocked(w *watch) error {
 	return nil
 }
 
-// passLocked waits until the event at revision may be sent to w. In a second pass,
-// one that comes to a later event has seen all that it is asked for. The lock is
-// given up meanwhile.
+// waitForRoundLocked waits until the event at revision may be sent to w. In a second pass, a watch
+// that reaches a later event has sent everything that the round asks for. The lock is released
+// while waiting.
 func (ws *watchStream) passLocked(w *watch, revision int64) error {
 	for !w.gone && ws.round.held != nil && revision > ws.round.wanted {
 		if w.roundDue {

@@ -60,9 +60,9 @@ func TestProgressOnSchedule(t *testing.T) {
 	}
 }
 
-// TestProgressIsNeverAheadOfEvents has writers, watches that come and go, and a
-// client that asks for progress all the time. Once told a revision, it may get
-// no event at or before it; and in the end it has every event once.
+// TestProgressIsNeverAheadOfEvents runs writers, changing watches and a client that constantly
+// requests progress. After a progress response, the client must get no event at or before its
+// revision. In the end it must have every event exactly once.
 func TestProgressIsNeverAheadOfEvents(t *testing.T) {
 	s := serve(t, func(c *store.Config, cfg *Config) {
 		c.WatchEvents = 8 // falling behind and catching up are the hard part
@@ -144,7 +144,7 @@ func TestProgressIsNotBehindEvents(t *testing.T) {
 }
 
 type progressCheck struct {
-	told             map[int64]int64 // by watch: revision up to which nothing more may come
+	told             map[int64]int64 // by watch: the last progress revision
 	last             map[int64]int64 // by watch: revision of the last event
 	all              int64
 	events           int

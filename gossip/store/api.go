@@ -6,11 +6,11 @@ import (
 	"github.com/mootkube/moot/gossip/store/disk"
 )
 
-// KeyValue is one key as it stood at one revision.
+// KeyValue is one key at one revision.
 type KeyValue struct {
 	Key            []byte
 	Value          []byte
-	CreateRevision int64 // revision of the create this life of the key began with
+	CreateRevision int64 // revision at which the key was last created
 	ModRevision    int64 // revision of this change
 	Version        int64 // changes since the create, 1 for the create itself
 	Lease          int64 // lease the key is attached to, 0 for none
@@ -39,8 +39,8 @@ const (
 	NotEqual
 )
 
-// Compare is one guard of a [Txn]. An absent key has version, create, mod and
-// lease zero and never satisfies a value compare.
+// Compare is one condition of a [Txn]. For an absent key the version, create revision, mod revision
+// and lease are zero, and a value comparison always fails.
 type Compare struct {
 	Key      []byte
 	End      []byte // empty: the one key; "\x00": all keys from Key on; else [Key, End)
@@ -69,14 +69,13 @@ type Op struct {
 	End         []byte // OpDelete; as in Compare
 	Value       []byte // OpPut
 	Lease       int64  // OpPut
-	IgnoreValue bool   // OpPut: keep the present value
-	IgnoreLease bool   // OpPut: keep the present lease
-	PrevKV      bool   // OpPut, OpDelete: return what was replaced
+	IgnoreValue bool // OpPut: keep the current value
+	IgnoreLease bool // OpPut: keep the current lease
+	PrevKV      bool // OpPut, OpDelete: return the previous value
 }
 
-// Txn is a guarded list of operations, applied atomically with respect to
-// reads: either branch is seen whole or not at all. Every put and every
-// deleted key gets a revision of its own, in order.
+// Txn is a conditional list of operations. Readers see all changes of the chosen branch or none.
+// Each put and each deleted key gets a separate revision, in order.
 type Txn struct {
 	If         []Compare
 	Then, Else []Op
@@ -111,7 +110,7 @@ type RangeResult struct {
 	Revision int64 // the store's newest revision when the range was answered
 	KVs      []KeyValue
 	Count    int64 // keys in the range at the requested revision, limit or not
-	More     bool  // the limit cut the answer short
+	More     bool // the limit truncated the result
 }
 
 // EventType says whether an [Event] put or deleted its key.
@@ -128,7 +127,7 @@ const (
 type Event struct {
 	Type EventType
 	KV   KeyValue
-	Prev *KeyValue // what the key was just before, nil for a create or once compacted
+	Prev *KeyValue // the previous value; nil for a create or after compaction
 }
 
 // WatchRequest asks for the changes of a range of keys.
@@ -137,24 +136,23 @@ type WatchRequest struct {
 	StartRevision int64  // first revision wanted; 0: changes after now
 }
 
-// Errors a caller branches on. The etcd service maps each to etcd's own.
+// Errors that callers check for. The etcd service maps each to the matching etcd error.
 var (
-	// ErrCompacted: the revision asked for has been compacted away.
+	// ErrCompacted: the requested revision has been compacted.
 	ErrCompacted = errors.New("required revision has been compacted")
-	// ErrFutureRevision: the revision asked for has not happened.
+	// ErrFutureRevision: the requested revision does not exist yet.
 	ErrFutureRevision = errors.New("required revision is a future revision")
 	// ErrLeaseNotFound: no lease has this ID.
 	ErrLeaseNotFound = errors.New("lease not found")
-	// ErrLeaseExists: the lease ID asked for is in use.
+	// ErrLeaseExists: the requested lease ID is in use.
 	ErrLeaseExists = errors.New("lease already exists")
 	// ErrKeyNotFound: IgnoreValue or IgnoreLease on an absent key.
 	ErrKeyNotFound = errors.New("key not found")
 	// ErrTooLarge: the request exceeds Config.MaxRequestBytes.
 	ErrTooLarge = errors.New("request is too large")
-	// ErrNoSpace: the disk is full; reads go on, writes wait for room.
+	// ErrNoSpace: the disk is full. Reads work; writes fail until there is free space.
 	ErrNoSpace = disk.ErrNoSpace
-	// ErrClock: the machine's clock shows a time that cannot be; nothing is written
-	// until it is set.
+	// ErrClock: the machine's clock shows an impossible time. Writes fail until it is corrected.
 	ErrClock = errors.New("the clock of this machine is wrong")
 	// ErrDuplicateKey: one transaction puts a key twice.
 	ErrDuplicateKey = errors.New("duplicate key given in transaction")
@@ -162,21 +160,21 @@ var (
 	ErrClosed = errors.New("store is closed")
 )
 
-// Errors of replication.
+// Replication errors.
 var (
-	// ErrForgotten: the peer lacks deletes that nobody remembers any more, so
-	// what it holds may be what was deleted.
-	ErrForgotten = errors.New("replica lacks deletes that are forgotten")
-	// ErrRejected: a peer sent what is no replicated change.
-	ErrRejected = errors.New("change of a peer is rejected")
+	// ErrForgotten: the peer has missed deletes whose tombstones are gone, so it may still have
+	// deleted keys.
+	ErrForgotten = errors.New("replica has missed deletes whose tombstones are gone")
+	// ErrRejected: a peer sent a record that is not a valid replicated change.
+	ErrRejected = errors.New("peer's change rejected")
 )
 
 // ErrLocked: another process has the data directory open.
 var ErrLocked = disk.ErrLocked
 
-// Batch is what a [Watcher] delivers: events in revision order, or none when
-// it only reports progress. Every change of the watched range up to Revision
-// has been delivered with this batch or before it.
+// Batch is the unit that a [Watcher] delivers: events in revision order, or no events for a
+// progress report. This batch and the earlier ones contain every change of the watched range up to
+// Revision.
 type Batch struct {
 	Events   []Event
 	Revision int64
@@ -188,7 +186,7 @@ type Lease struct {
 	TTL int64 // seconds granted
 }
 
-// LeaseStatus is a lease as it stands now.
+// LeaseStatus is the current state of a lease.
 type LeaseStatus struct {
 	Lease
 	Remaining int64    // seconds left, rounded up

@@ -9,22 +9,22 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// Apply takes in changes of a peer, in the order it sent them, as one step that
-// readers see whole. Each that changes something gets the next local revision.
-// upTo is what the replica includes after them, nil to claim nothing yet; see
-// [Frame.Vector]. It returns once the changes are durable and visible.
+// Apply merges a peer's changes in the order in which the peer sent them. Readers see them
+// atomically. Each record that changes something gets the next local revision. The replica then
+// adds upTo, which may be nil, to its version vector; see [Frame.Vector]. Apply returns once the
+// changes are durable and visible.
 //
-// It fails with [ErrRejected] when a record is none that a peer may send, and
-// with [crdt.ErrDrift] when a stamp is further ahead than Config.MaxDrift of the
-// local clock and of what the store had when it was opened; upTo is not claimed then.
+// It fails with [ErrRejected] for a record that no peer may send. It fails with [crdt.ErrDrift] if
+// a timestamp is more than Config.MaxDrift ahead of both the local clock and the newest change that
+// the store had when it was opened. The version vector does not advance in either case.
 func (s *Store) Apply(ctx context.Context, records []*crdt.Record, upTo crdt.Vector) error {
 	return s.apply(ctx, records, upTo, 0)
 }
 
-// ApplyStale is [Store.Apply] for a leader's changes in a term that the history of this
-// replica took over from without them: nobody was told that those of its origin had succeeded.
-// Where a key has changed here since, they lose as a whole. So does what is kept in memory only.
-// What else the leader had merged was answered elsewhere.
+// ApplyStale is [Store.Apply] for the changes of a deposed leader that did not reach this replica's
+// history. No client was told that the changes of the origin "of" succeeded, so they lose entirely
+// if their key has changed here since. The same applies to memory-only changes. Other changes that
+// the leader had merged were acknowledged elsewhere and merge normally.
 func (s *Store) ApplyStale(ctx context.Context, records []*crdt.Record, upTo crdt.Vector, of crdt.Origin) error {
 	return s.apply(ctx, records, upTo, of)
 }
@@ -42,12 +42,12 @@ func (s *Store) apply(ctx context.Context, records []*crdt.Record, upTo crdt.Vec
 		}
 	}
 	return s.submit(ctx, &request{
-		durable: len(s.logged.Load().shared.terms) > 0, // a leader's followers have yet to get them
+		durable: len(s.logged.Load().shared.terms) > 0, // on a leader, do not wait for the followers
 		do:      s.ifWritable(func(c *committer, b *batch) error { return c.applyAll(b, records, upTo, stale) }),
 	})
 }
 
-// checkRecord refuses what no peer may send.
+// checkRecord rejects records that no peer may send.
 func (s *Store) checkRecord(r *crdt.Record, now time.Time) error {
 	if err := r.Valid(); err != nil {
 		return fmt.Errorf("apply: %w: %w", ErrRejected, err)
@@ -57,9 +57,9 @@ func (s *Store) checkRecord(r *crdt.Record, now time.Time) error {
 	case string(r.Key) == forgottenKey:
 		return nil
 	case !cls.replicated:
-		return fmt.Errorf("apply key %q: %w: keys of its class stay where they are", r.Key, ErrRejected)
+		return fmt.Errorf("apply key %q: %w: keys of this class are not replicated", r.Key, ErrRejected)
 	case cls.durable == isVolatile(r.Dot.Origin):
-		return fmt.Errorf("apply key %q: %w: origin %s is not of its class", r.Key, ErrRejected, r.Dot.Origin)
+		return fmt.Errorf("apply key %q: %w: origin %s does not match the key's class", r.Key, ErrRejected, r.Dot.Origin)
 	case len(r.Key) > crdt.MaxKeyBytes || len(r.Value) > crdt.MaxValueBytes || len(r.Meta) > crdt.MaxMetaBytes:
 		return fmt.Errorf("apply key %q: %w: it is too large", r.Key, ErrRejected)
 	case int64(r.Dot.Seq) <= 0:
@@ -71,7 +71,7 @@ func (s *Store) checkRecord(r *crdt.Record, now time.Time) error {
 	return nil
 }
 
-// applyAll takes in what a peer sent.
+// applyAll merges a peer's records into the batch.
 func (c *committer) applyAll(b *batch, records []*crdt.Record, upTo crdt.Vector, stale crdt.Origin) error {
 	if err := c.checkApply(b, records, upTo); err != nil {
 		return err
@@ -88,12 +88,12 @@ func (c *committer) applyAll(b *batch, records []*crdt.Record, upTo crdt.Vector,
 	c.claim(upTo)
 	c.updateBeyond(records)
 	c.keepConflicts(b, lost)
-	c.request.hold = false // peers find the conflicts themselves
+	c.request.hold = false // peers detect the same conflicts themselves
 	return nil
 }
 
-// checkApply makes sure that there is room and that nobody else uses the
-// store's own incarnation.
+// checkApply checks for free space, and switches to a new origin if a peer knows changes of the
+// current origin that this store never made.
 func (c *committer) checkApply(b *batch, records []*crdt.Record, upTo crdt.Vector) error {
 	var durable bool
 	own := c.head.claims.own.Origin
@@ -108,9 +108,9 @@ func (c *committer) checkApply(b *batch, records []*crdt.Record, upTo crdt.Vecto
 		}
 	}
 	if ahead > c.seq {
-		// A peer knows more of this incarnation than it does itself.
+		// The data directory was restored or copied.
 		c.renew(b)
-		c.store.cfg.Log.Error("a peer knows changes of this node's that this node never made: its data was rolled back or copied; it goes on as a new incarnation",
+		c.store.cfg.Log.Error("a peer has changes that this node never made: its data was rolled back or copied; continuing with a new origin",
 			"old", own, "known", ahead, "made", c.seq, "new", c.head.claims.own.Origin)
 	}
 	if durable {
@@ -119,7 +119,7 @@ func (c *committer) checkApply(b *batch, records []*crdt.Record, upTo crdt.Vecto
 	return nil
 }
 
-// applyOne takes in one change.
+// applyOne merges one record.
 func (c *committer) applyOne(b *batch, came *crdt.Record, stale crdt.Origin) ([]crdt.Conflict, error) {
 	if string(came.Key) == forgottenKey {
 		return nil, c.takeNote(b, came)
@@ -136,7 +136,7 @@ func (c *committer) applyOne(b *batch, came *crdt.Record, stale crdt.Origin) ([]
 	case last == nil:
 		held = c.recall(nil, came)
 	case came.Dot == last.dot && !came.Joined() && !last.joined:
-		return nil, nil // the same, not claimed yet
+		return nil, nil // a duplicate that the version vector does not cover yet
 	case last.joined || !came.Covers(last.dot) || otherLife(alive, came):
 		held = c.recall(c.held(came.Key, last), came)
 	}
@@ -152,8 +152,9 @@ func (c *committer) applyOne(b *batch, came *crdt.Record, stale crdt.Origin) ([]
 			return []crdt.Conflict{crdt.Overruled(held, came)}, nil
 		}
 		if len(c.head.shared.terms) > 0 && alive != nil && crdt.SameContent(held, merged) && leaseOf(held, came) == held {
-			// Readers would see the same, so the object keeps its version: who has read it can
-			// update it. Members of an older version need to be told of every merge.
+			// The content is unchanged, so the object keeps its revision and a client that has read
+			// it can still update it. Without a shared history, members of an older version must
+			// learn of every merge.
 			return lost, nil
 		}
 		next, conflicts = merged, lost
@@ -162,15 +163,15 @@ func (c *committer) applyOne(b *batch, came *crdt.Record, stale crdt.Origin) ([]
 	return conflicts, nil
 }
 
-// otherLife reports whether what came may hold a life that the version that
-// exists, nil for none, is not of.
+// otherIncarnation reports whether the incoming record may contain a different incarnation of the
+// object than alive does. alive is nil if the key does not exist.
 func otherLife(alive *version, came *crdt.Record) bool {
 	return len(came.Meta) > 0 && (came.Joined() || !came.Deleted && (alive == nil || came.UID == "" || alive.uid != hashUID(came.UID)))
 }
 
-// recall returns what is held, nil for nothing, with the deletes that were
-// forgotten and that what came shows to have been: a life in it whose create was
-// included here before, and that is not held, was deleted and must not come back.
+// withForgottenDeletes returns the stored record (nil for none) plus the forgotten deletes that the
+// incoming record reveals. If the version vector covers the creation of an incarnation and the
+// stored record does not, that incarnation was deleted and must not come back.
 func (c *committer) recall(held, came *crdt.Record) *crdt.Record {
 	forgotten := slices.ContainsFunc(came.Births(), func(birth crdt.Dot) bool {
 		return c.head.claims.covers(birth) && (held == nil || !held.Covers(birth))
@@ -187,12 +188,11 @@ func (c *committer) recall(held, came *crdt.Record) *crdt.Record {
 	return crdt.Recall(held, came, included)
 }
 
-// take appends what a change of a peer made of a key. Alive is the version that
-// exists before, nil for none, and held the record of the newest version if it
-// has been read.
+// appendMerged appends next, the result of merging the incoming record. alive is the existing
+// version, or nil. stored is the record of the newest version, if it has been read.
 func (c *committer) take(b *batch, came, next *crdt.Record, alive *version, held *crdt.Record) {
 	cls := classOf(came.Key)
-	r := *next // the caller's records stay as they are
+	r := *next // do not modify the caller's records
 	from := came
 	if held != nil && next != came {
 		from = leaseOf(held, came)
@@ -202,7 +202,7 @@ func (c *committer) take(b *batch, came, next *crdt.Record, alive *version, held
 	}
 	c.clock.High = max(c.clock.High, r.Latest())
 	if alive != nil && !r.Deleted && alive.uid != hashUID(r.UID) {
-		// Another object has taken the place: watchers see the old one go.
+		// A different object replaces this one: watchers first see the old one deleted.
 		if held == nil {
 			held = c.held(came.Key, alive)
 		}
@@ -217,7 +217,7 @@ func (c *committer) take(b *batch, came, next *crdt.Record, alive *version, held
 	c.append(b, &r, cls, alive, r.Born())
 }
 
-// leaseOf returns which of two changes that were joined has the lease: the newer.
+// leaseOf returns which of two merged records determines the lease: the newer one.
 func leaseOf(held, came *crdt.Record) *crdt.Record {
 	if came.Deleted || !held.Deleted && held.Stamp > came.Stamp {
 		return held

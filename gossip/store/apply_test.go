@@ -30,9 +30,9 @@ func remote(key, value string, seq uint64, at time.Time) *crdt.Record {
 	return crdt.Put(nil, []byte(key), []byte(value), crdt.Dot{Origin: origin, Seq: seq}, crdt.StampAt(at), crdt.Change{})
 }
 
-// TestClocksAfterAPowerLoss: machines that keep no time while they are off start at
-// times hours apart, the same for all that they know. They exchange their changes,
-// and still refuse those of a clock that is ahead of all.
+// TestClocksAfterAPowerLoss: machines without a hardware clock start with times that are hours
+// apart. They still exchange their changes, and still reject changes from a clock that is ahead of
+// all.
 func TestClocksAfterAPowerLoss(t *testing.T) {
 	a, b := pair(t, func(cfg *Config) { cfg.MaxDrift = 5 * time.Minute })
 	put(t, a.s, "/registry/x/before", "x")
@@ -53,9 +53,8 @@ func TestClocksAfterAPowerLoss(t *testing.T) {
 	}
 }
 
-// TestClockPutRight: a machine starts with a clock that runs by another time zone,
-// and a time server puts it right, or all do. What they write goes everywhere all
-// the while, and of two edits the later one stays.
+// TestClockCorrected: a machine starts with its clock in the wrong time zone, and a time server
+// corrects it, or all of them. Writes keep replicating, and the later of two edits wins.
 func TestClockPutRight(t *testing.T) {
 	for name, wrong := range map[string][]time.Duration{
 		"one":  {14 * time.Hour, 0},
@@ -141,7 +140,7 @@ func TestApplyRefuses(t *testing.T) {
 	}
 }
 
-// TestApplyIsOneStep: readers see all of what was applied at once, or nothing.
+// TestApplyIsAtomic: readers see all records of one Apply, or none.
 func TestApplyIsOneStep(t *testing.T) {
 	a, _ := pair(t, nil)
 	const n = 3000
@@ -171,8 +170,8 @@ func TestApplyIsOneStep(t *testing.T) {
 	}
 }
 
-// TestLivesFollowEachOther: another object in a key's place is a delete and a
-// create to watchers, and both stay in the history.
+// TestReplacedObject: when another object replaces a key's object, watchers see a delete and a
+// create, and both stay in the history.
 func TestLivesFollowEachOther(t *testing.T) {
 	object := func(uid string) string {
 		return fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"uid":%q}}`, uid)
@@ -236,8 +235,8 @@ func TestConflictsAreBounded(t *testing.T) {
 	}
 }
 
-// TestObservedConflictsPushNothingOut: a status that both sides write all the
-// time leaves the conflicts of what people wrote alone.
+// TestObservedConflictsPushNothingOut: conflicts of a status that both sides write constantly do
+// not displace conflicts between users' writes.
 func TestObservedConflictsPushNothingOut(t *testing.T) {
 	a, b := pair(t, nil)
 	object := func(word string, ready int) string {
@@ -278,8 +277,8 @@ func TestObservedConflictsPushNothingOut(t *testing.T) {
 	}
 }
 
-// TestHold: the caller of a replicated write waits for Hold's release, nobody
-// else does, and closing the store answers all.
+// TestHold: only a replicated write waits for Config.Hold's release, and closing the store answers
+// all writes.
 func TestHold(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
@@ -323,8 +322,8 @@ func TestHold(t *testing.T) {
 	}
 }
 
-// FuzzApply feeds records as a peer may forge them: none may panic, and what is
-// applied can be read, and sent on to others.
+// FuzzApply applies arbitrary records. None may cause a panic, and applied records can be read and
+// sent to other peers.
 func FuzzApply(f *testing.F) {
 	now := time.Now()
 	first := remote("/registry/pods/a", `{"metadata":{"uid":"1"},"a":1}`, 1, now)

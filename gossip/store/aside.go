@@ -11,18 +11,19 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// A version before shared histories emptied a replica that had been away for too long,
-// to have it filled by another, and set aside what only this replica had. One that was
-// stopped before it was filled gets that back when it is opened.
+// This file reads data left by versions without a shared history. Such a version emptied a replica
+// that had been offline for too long, refilled it from a peer, and stashed the changes that only
+// this replica had. If it stopped before the refill was complete, the stash is still on disk. It is
+// merged back when the store opens.
 
-// aside is what was set aside, and what the replica included before.
+// stash holds the stashed records and two version vectors.
 type aside struct {
-	covered crdt.Vector // what the other replica had
+	covered crdt.Vector // the peer's version vector
 	claims  crdt.Vector
 	records []*crdt.Record
 }
 
-// readAside returns what was set aside, nil for nothing.
+// readStash returns the stash, or nil if there is none.
 func readAside(db *pebble.DB) (_ *aside, err error) {
 	b, err := getBytes(db, owedKey)
 	if err != nil || b == nil {
@@ -30,15 +31,15 @@ func readAside(db *pebble.DB) (_ *aside, err error) {
 	}
 	n, size := binary.Uvarint(b)
 	if size <= 0 || n > uint64(len(b)-size) {
-		return nil, errors.New("read what is set aside: malformed")
+		return nil, errors.New("read stashed changes: malformed")
 	}
 	b = b[size:]
 	a := &aside{}
 	if a.covered, err = crdt.DecodeVector(b[:n]); err != nil {
-		return nil, fmt.Errorf("read what is set aside: %w", err)
+		return nil, fmt.Errorf("read stashed changes: %w", err)
 	}
 	if a.claims, err = crdt.DecodeVector(b[n:]); err != nil {
-		return nil, fmt.Errorf("read what is set aside: %w", err)
+		return nil, fmt.Errorf("read stashed changes: %w", err)
 	}
 	iter, err := db.NewIter(&pebble.IterOptions{LowerBound: []byte{asidePrefix}, UpperBound: []byte{asidePrefix + 1}})
 	if err != nil {
@@ -48,15 +49,15 @@ func readAside(db *pebble.DB) (_ *aside, err error) {
 	for ok := iter.First(); ok; ok = iter.Next() {
 		r, err := crdt.DecodeRecord(bytes.Clone(iter.Value()))
 		if err != nil {
-			return nil, fmt.Errorf("read what is set aside: %w", err)
+			return nil, fmt.Errorf("read stashed changes: %w", err)
 		}
 		a.records = append(a.records, r)
 	}
 	return a, iter.Error()
 }
 
-// takeBack merges what was set aside into what is there. The replica includes again what
-// it did of each origin whose changes are all back.
+// mergeStash merges the stashed records into the store. It restores the version vector's entry for
+// each origin whose changes are all present again.
 func (c *committer) takeBack(b *batch, a *aside) error {
 	c.ensureTerm(b)
 	var lost []crdt.Conflict

@@ -12,8 +12,8 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// TestAsideComesBack: a directory whose replica was emptied and not filled yet has what
-// was set aside when it is opened.
+// TestStashIsMergedBack: a replica that an older version emptied and did not refill gets its
+// stashed changes back when it is opened.
 func TestAsideComesBack(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS, cfg.BallastBytes = vfs.NewMem(), 0

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestDeletesAwaitThoseAway: what was deleted of what a member knows that is away stays
-// known until that member is back, and nothing else does.
+// TestTombstonesWaitForAbsentMembers: a tombstone stays until an absent member is back if that
+// member knows the object. Other tombstones are removed.
 func TestDeletesAwaitThoseAway(t *testing.T) {
 	var ahead atomic.Int64
 	a, b := pair(t, later(&ahead))

@@ -37,8 +37,8 @@ func BenchmarkPut(b *testing.B) {
 	}
 }
 
-// BenchmarkRead reads objects of a few KB after many other writes: where all of them were
-// written together before, and where each has been written again at some time since.
+// BenchmarkRead reads objects of a few KB after many other writes. The objects were either written
+// together, or each updated at a different time.
 func BenchmarkRead(b *testing.B) {
 	const objects, page = 5000, 500
 	for _, layout := range []string{"together", "scattered"} {
@@ -115,7 +115,7 @@ func BenchmarkRead(b *testing.B) {
 	}
 }
 
-// cpuTime returns what the process has used, which other processes do not change much.
+// cpuTime returns the process's CPU time, which other processes hardly affect.
 func cpuTime(b *testing.B) time.Duration {
 	var used syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &used); err != nil {

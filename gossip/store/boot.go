@@ -8,27 +8,27 @@ import (
 	"time"
 )
 
-// bootID tells one boot of the machine from another, for a run file on a disk.
+// bootID identifies the machine's current boot, in case the run file survives a reboot.
 func bootID() string {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil || len(b) == 0 {
-		return rand.Text() // each start may be another boot
+		return rand.Text() // unknown: treat every start as a new boot
 	}
 	return string(b)
 }
 
-// machineUptime returns the boot and the uptime for [Config], none where they are not
-// known or where processes may be told different times.
+// machineUptime returns Boot and Uptime for [Config]. It returns zero values if they are unknown or
+// may differ between processes.
 func machineUptime() (boot string, uptime func() time.Duration) {
 	offsets, err := os.ReadFile("/proc/self/timens_offsets")
 	if err == nil && bytes.ContainsAny(offsets, "123456789") {
-		return "", nil // in a time namespace, of which the next start may have another
+		return "", nil // in a time namespace; the next start may be in a different one
 	}
 	if _, ok := sinceBoot(); !ok {
 		return "", nil
 	}
 	return strings.TrimSpace(bootID()), func() time.Duration {
-		now, _ := sinceBoot() // cannot fail where it has worked
+		now, _ := sinceBoot() // cannot fail, since it worked above
 		return now
 	}
 }

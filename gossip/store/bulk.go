@@ -16,33 +16,32 @@ import (
 	"github.com/mootkube/moot/gossip/store/disk"
 )
 
-// What a peer sends in bulk, a new replica gets all of its content so, does not
-// go through the journal: revisions only grow, so the changes of a batch are a
-// sorted table as they come, which the log takes in whole. It is written once
-// instead of three times: to the journal, to a table and to a larger table.
+// Large transfers from a peer, such as the initial copy to a new replica, bypass Pebble's
+// write-ahead log. Revisions only grow, so the changes of a batch are already sorted and can be
+// written as an SSTable, which Pebble ingests. The data is then written once instead of three times
+// (write-ahead log, table, compacted table).
 //
-// The order on disk is: a note of what is to come, the table, then the rest of
-// the batch, which counts the table's changes in the tally and removes the note.
-// When a note is there at start, the table is taken out again: a batch is there as a
-// whole or not at all.
+// Three writes happen in order: an intent record, the table, and the rest of the batch. The last
+// one adds the table's changes to the log summary and deletes the intent record. If a start finds
+// an intent record, it removes the table's changes, so a batch is atomic.
 
-// bulkBytes is from which size on the changes of one request go in as a table.
+// bulkBytes is the request size from which changes are ingested as a table.
 const bulkBytes = 1 << 20
 
-// bulkKey notes a table that is about to be taken in.
+// bulkKey holds the intent record of a table that is about to be ingested.
 var bulkKey = []byte("mbulk")
 
-// bulk is the table of one batch. It belongs to the committer until seal, then
-// to a goroutine that ends with closing done.
+// bulk is the table of one batch. The committer owns it until seal. After that a goroutine owns it
+// and closes done when it ends.
 type bulk struct {
 	path   string
 	writer *sstable.Writer
 	note   bulkNote
-	err    error // of writing the table; after done, of all that followed
+	err    error // from writing the table; after done, from any later step
 	done   chan struct{}
 }
 
-// bulkNote says which changes a table brings.
+// bulkIntent is the intent record: the revisions that a table contains.
 type bulkNote struct {
 	first, last, records int64
 }
@@ -55,7 +54,7 @@ func (n bulkNote) encode() []byte {
 
 func decodeBulkNote(b []byte) (bulkNote, error) {
 	if len(b) != 24 {
-		return bulkNote{}, fmt.Errorf("decode note of a table: %d bytes, want 24", len(b))
+		return bulkNote{}, fmt.Errorf("decode intent record of a table: %d bytes, want 24", len(b))
 	}
 	return bulkNote{
 		first:   int64(binary.BigEndian.Uint64(b)),
@@ -64,13 +63,13 @@ func decodeBulkNote(b []byte) (bulkNote, error) {
 	}, nil
 }
 
-// bulkPath is where table n is written. Two are used in turn: one is written
-// while the log takes in the other.
+// bulkPath returns the path of table n. Two paths alternate, so that one table can be written while
+// the other is ingested.
 func bulkPath(cfg Config, n int) string {
 	return cfg.FS.PathJoin(cfg.Dir, fmt.Sprint(disk.TablePrefix, n%2))
 }
 
-// removeBulks removes what a crash left of tables that were not taken in.
+// removeBulks removes tables that a crash left behind before they were ingested.
 func removeBulks(cfg Config) error {
 	for n := range 2 {
 		if err := cfg.FS.Remove(bulkPath(cfg, n)); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -80,9 +79,8 @@ func removeBulks(cfg Config) error {
 	return nil
 }
 
-// beginBulk makes the changes that are appended to the batch from now on a
-// table, if records are enough for one. When no table can be made, they go
-// through the journal.
+// beginBulk sends the batch's further changes to a table if the records are large enough. If the
+// table cannot be created, they go through the write-ahead log.
 func (c *committer) beginBulk(b *batch, records []*crdt.Record) {
 	size := 0
 	for _, r := range records {
@@ -97,30 +95,30 @@ func (c *committer) beginBulk(b *batch, records []*crdt.Record) {
 	path := bulkPath(c.store.cfg, c.bulks)
 	f, err := c.store.fs.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
-		c.store.cfg.Log.Warn("table is not made", "err", err)
+		c.store.cfg.Log.Warn("cannot create table; using the write-ahead log", "err", err)
 		return
 	}
 	c.bulks++
-	const lowest = 6 // the level a table of its own range goes to
+	const lowest = 6 // the level at which a table that overlaps no other is placed
 	b.bulk = &bulk{
 		path: path, done: make(chan struct{}),
 		writer: sstable.NewWriter(objstorageprovider.NewFileWritable(f), c.store.options.MakeWriterOptions(lowest, c.store.db.TableFormat())),
 	}
 }
 
-// smallLog is up to which size the whole log is compacted before a table is
-// taken in.
+// smallLog is the database size up to which it is fully compacted before the first table is
+// ingested.
 const smallLog = 16 << 20
 
-// makeRoomForBulk brings what a new replica has written so far to the lowest
-// level: else it would be rewritten with all the tables that follow, since the
-// range from the oldest change to what is noted beside the log spans them.
+// makeRoomForBulk compacts a new replica's existing data into the lowest level. That data's key
+// range, from the oldest change to the metadata keys, spans all later tables, so Pebble would
+// otherwise rewrite them together with it.
 func (c *committer) makeRoomForBulk() {
 	if c.bulks > 0 || c.store.db.Metrics().DiskSpaceUsage() > smallLog {
 		return
 	}
 	if err := c.store.db.Compact(context.Background(), []byte{0}, []byte{0xff}, false); err != nil {
-		c.store.cfg.Log.Warn("log is not compacted", "err", disk.OneLine(err.Error()))
+		c.store.cfg.Log.Warn("cannot compact the database", "err", disk.OneLine(err.Error()))
 	}
 }
 
@@ -136,19 +134,19 @@ func (t *bulk) add(rev int64, record []byte) {
 	t.note.records++
 }
 
-// dropEmptyBulk gives up a table that got no changes: all of them were known.
+// dropEmptyBulk discards a table that stayed empty because all changes were known.
 func (c *committer) dropEmptyBulk(b *batch) {
 	if b.bulk == nil || b.bulk.note.records > 0 {
 		return
 	}
 	if err := errors.Join(b.bulk.writer.Close(), c.store.fs.Remove(b.bulk.path)); err != nil {
-		c.store.cfg.Log.Warn("empty table stays", "err", disk.OneLine(err.Error()))
+		c.store.cfg.Log.Warn("cannot remove empty table", "err", disk.OneLine(err.Error()))
 	}
 	b.bulk = nil
 }
 
-// finishBulk starts the table of b, and then the rest of b, on their way to
-// disk. b.bulk.done is closed when both are there.
+// finishBulk starts writing b's table and then the rest of b. b.bulk.done is closed when the table
+// is ingested and the rest is submitted.
 func (c *committer) finishBulk(b *batch) error {
 	t := b.bulk
 	if err := errors.Join(t.err, t.writer.Close()); err != nil {
@@ -176,8 +174,7 @@ func (c *committer) finishBulk(b *batch) error {
 	return nil
 }
 
-// awaitBulk waits until the last table is in the log: nothing may be written
-// that counts on it before.
+// awaitBulk waits until the last table is ingested. Writes that depend on it must call this first.
 func (c *committer) awaitBulk() error {
 	if c.inFlight == nil {
 		return nil
@@ -189,7 +186,7 @@ func (c *committer) awaitBulk() error {
 	return nil
 }
 
-// wait waits until the table is in the log.
+// wait waits until the table is ingested.
 func (t *bulk) wait(s *Store) error {
 	select {
 	case <-t.done:
@@ -197,14 +194,14 @@ func (t *bulk) wait(s *Store) error {
 		return s.failErr
 	}
 	if t.err != nil {
-		return fmt.Errorf("take in table: %s", disk.OneLine(t.err.Error()))
+		return fmt.Errorf("ingest table: %s", disk.OneLine(t.err.Error()))
 	}
 	return nil
 }
 
-// undoBulk takes the changes of a noted table out of the log. The rest of its batch
-// is not there: what is in the table would be known under names that nobody includes,
-// be merged without what lost, or tell of a part of a step.
+// undoBulk removes the changes of a table whose intent record is still on disk. The rest of that
+// batch is missing. If the changes stayed, the version vector would not cover them, their conflicts
+// would be unrecorded, and readers could see part of an atomic step.
 func undoBulk(db *pebble.DB) error {
 	b, err := getBytes(db, bulkKey)
 	if err != nil || b == nil {
@@ -221,7 +218,7 @@ func undoBulk(db *pebble.DB) error {
 		undo.Commit(pebble.Sync), undo.Close(),
 	)
 	if err != nil {
-		return fmt.Errorf("take table out: %w", err)
+		return fmt.Errorf("undo ingested table: %w", err)
 	}
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// bulkFrame is what b has for a, as one frame that a takes in with a table.
+// bulkFrame returns b's changes for a, as one frame that a ingests as a table.
 func bulkFrame(t *testing.T, a, b *replica) Frame {
 	t.Helper()
 	for i := range 3 {
@@ -26,8 +26,8 @@ func bulkFrame(t *testing.T, a, b *replica) Frame {
 	return f
 }
 
-// cutShort opens a, and keeps what is on its disk when a table has been taken in and
-// the rest of the batch has not.
+// interruptIngest opens a and captures its disk after a table is ingested and before the rest of
+// the batch is written.
 func cutShort(t *testing.T, a *replica) (s *Store, crash func()) {
 	t.Helper()
 	var crashed *vfs.MemFS
@@ -54,8 +54,8 @@ func clearRun(t *testing.T, r *replica) {
 	}
 }
 
-// TestBulkInDoubt: a replica in doubt, or one that is after its next boot, catches
-// up with a table and writes a conflict meanwhile, its first change.
+// TestBulkWhenMaybeRestored: a replica whose disk may be restored, now or after its next boot,
+// ingests a table and records a conflict as its first local change.
 func TestBulkInDoubt(t *testing.T) {
 	for _, trusted := range []bool{false, true} {
 		t.Run(fmt.Sprint("trusted=", trusted), func(t *testing.T) {
@@ -84,7 +84,7 @@ func TestBulkInDoubt(t *testing.T) {
 	}
 }
 
-// whole checks that no replica has what it does not include.
+// checkCovered checks that every replica's version vector covers all its changes.
 func (c *cluster) whole() {
 	c.t.Helper()
 	for _, r := range c.replicas {
@@ -101,8 +101,8 @@ func (c *cluster) whole() {
 	}
 }
 
-// TestBulkConflict: a replica joins an object that both sides of a cut edited while it
-// takes in a table. The history is trimmed, so nobody else ever lists what lost.
+// TestBulkConflict: while it ingests a table, a replica merges an object that both sides of a
+// partition edited. The history is trimmed, so no other replica records the conflict.
 func TestBulkConflict(t *testing.T) {
 	a, b := pair(t, nil)
 	put(t, a.s, "/registry/configmaps/x", configMap("1"))
@@ -125,8 +125,8 @@ func TestBulkConflict(t *testing.T) {
 	}
 }
 
-// TestBulkBetween: both sides of a cut made an object of one name. That the older
-// takes the place of the other is two changes on the replica that takes in a table.
+// TestBulkReplacesObject: both sides of a partition created an object with the same name. The older
+// object replaces the other, which takes two changes on the replica that ingests a table.
 func TestBulkBetween(t *testing.T) {
 	a, b := pair(t, nil)
 	put(t, a.s, "/registry/configmaps/first", "x")
@@ -151,8 +151,8 @@ func TestBulkBetween(t *testing.T) {
 	}
 }
 
-// TestBulkNamesIncarnation: the first local change in doubt, and a table with a change
-// that is joined with it, are in one batch.
+// TestBulkSavesNewOrigin: one batch contains the first local change after a possible restore, and a
+// table with a change that is merged with it.
 func TestBulkNamesIncarnation(t *testing.T) {
 	a, b := pair(t, withRunFile(t))
 	put(t, a.s, "/registry/configmaps/x", configMap("1"))

@@ -15,8 +15,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// sent returns the frames that bring a new replica what count objects of about
-// 4 KB are.
+// sent returns the frames that send count objects of about 4 KB to a new replica.
 func sent(t *testing.T, count int) []Frame {
 	t.Helper()
 	from, _ := start(t, testConfig(t))
@@ -47,7 +46,7 @@ func sent(t *testing.T, count int) []Frame {
 	return all
 }
 
-// copies returns records that a store may number as its own.
+// copies returns copies of the records, which a store may renumber.
 func copies(records []*crdt.Record) []*crdt.Record {
 	all := make([]*crdt.Record, len(records))
 	for i, r := range records {
@@ -57,8 +56,7 @@ func copies(records []*crdt.Record) []*crdt.Record {
 	return all
 }
 
-// TestBulkGoesInAsTables: what a peer sends in bulk does not go through the
-// journal, and is there after a restart.
+// TestBulkIsIngested: large transfers bypass the write-ahead log and survive a restart.
 func TestBulkGoesInAsTables(t *testing.T) {
 	frames := sent(t, 2000)
 	cfg := testConfig(t)
@@ -91,7 +89,7 @@ func TestBulkGoesInAsTables(t *testing.T) {
 	}
 }
 
-// TestBulkKnownAlready: a table for which nothing is left leaves nothing.
+// TestBulkKnownAlready: a transfer of known changes leaves no table behind.
 func TestBulkKnownAlready(t *testing.T) {
 	frames := sent(t, 600)
 	cfg := testConfig(t)
@@ -110,9 +108,9 @@ func TestBulkKnownAlready(t *testing.T) {
 	start(t, cfg)
 }
 
-// TestBulkPowerLoss takes the power away at random moments while tables are
-// taken in, with a random part of what was not synced on disk. The store must
-// open, have what it said it has, and take the rest.
+// TestBulkPowerLoss simulates power losses at random moments while tables are ingested, keeping a
+// random part of the unsynced data. The store must open, have all acknowledged changes, and accept
+// the rest.
 func TestBulkPowerLoss(t *testing.T) {
 	frames := sent(t, 3000)
 	rng := rand.New(rand.NewPCG(uint64(os.Getpid()), 0)) //nolint:gosec // a test's
@@ -188,8 +186,7 @@ func checkBulkCrashed(t *testing.T, i int, cfg Config, fs *vfs.MemFS, frames []F
 	}
 }
 
-// linkedFS tells when a table has been given its name in the log, and when it
-// has been taken in.
+// linkedFS reports when a table is linked into the database, and when it has been ingested.
 type linkedFS struct {
 	*vfs.MemFS
 	linked, taken func()
@@ -212,7 +209,7 @@ func (fs *linkedFS) Remove(name string) error {
 	return fs.MemFS.Remove(name)
 }
 
-// TestBulkCutShort takes the power away between the steps of taking a table in.
+// TestBulkInterrupted simulates a power loss between the steps of ingesting a table.
 func TestBulkCutShort(t *testing.T) {
 	frames := sent(t, 600)
 	for _, taken := range []bool{false, true} {

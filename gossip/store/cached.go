@@ -5,29 +5,29 @@ import (
 	"time"
 )
 
-// cachedFor is how long a value stays that nobody reads again: up to twice as long. It is
-// short, so that an idle node holds none.
+// cachedFor is the lifetime of one cache generation, so an unused value stays up to twice as long.
+// It is short so that an idle node caches nothing.
 const cachedFor = 4 * time.Second
 
-// cached holds values that were read from the log, by revision: who lists objects often
-// does so again at once, and to find a value in the log takes longer than to send it.
+// cached is a cache of values read from disk, keyed by revision. Clients often repeat a list at
+// once, and finding a value on disk takes longer than sending it.
 //
-// There are two generations: what is read moves to the newer one, and the older goes
-// when that is full, or after a while.
+// There are two generations. A read moves its value to the newer one. The older one is dropped when
+// the newer one is full, or after cachedFor.
 type cached struct {
 	limit int64
 
 	mu    sync.Mutex
 	newer map[int64][]byte
 	older map[int64][]byte
-	bytes int64 // of the newer
+	bytes int64 // size of the newer generation
 	timer *time.Timer
 }
 
-// valueOverhead is what a value takes in memory beside its bytes.
+// valueOverhead is the memory that a cache entry needs in addition to its bytes.
 const valueOverhead = 64
 
-// get returns a value, and false when it is not held.
+// get returns a cached value, or false.
 func (c *cached) get(rev int64) ([]byte, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -46,8 +46,7 @@ func (c *cached) getLocked(rev int64) ([]byte, bool) {
 	return value, ok
 }
 
-// fill sets the values that are held among the listed entries, and returns the rest of
-// the list.
+// fill sets kvs[i].Value for each cached index i in absent and returns the other indexes.
 func (c *cached) fill(kvs []KeyValue, absent []int) []int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -65,7 +64,7 @@ func (c *cached) fill(kvs []KeyValue, absent []int) []int {
 	return rest
 }
 
-// add keeps the values of the listed entries.
+// add caches kvs[i].Value for each index i in read.
 func (c *cached) add(kvs []KeyValue, read []int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,7 +93,7 @@ func (c *cached) addLocked(rev int64, value []byte) {
 	}
 }
 
-// turnLocked begins another generation.
+// rotateLocked starts a new generation.
 func (c *cached) turnLocked() { c.newer, c.older, c.bytes = nil, c.newer, 0 }
 
 func (c *cached) expire() {
@@ -108,7 +107,7 @@ func (c *cached) expire() {
 	}
 }
 
-// clear lets go of all.
+// clear empties the cache.
 func (c *cached) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -24,8 +24,8 @@ func (c *cached) size() (values int, size int64) {
 	return values, size
 }
 
-// TestCached: what is read again stays, the rest goes, and there is never more than the
-// limit.
+// TestValueCache: values that are read again stay, others are dropped, and the limit is never
+// exceeded.
 func TestCached(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &cached{limit: 100_000}
@@ -61,8 +61,8 @@ func TestCached(t *testing.T) {
 	})
 }
 
-// TestReadsWhateverHolds: values are the same from memory, from the cache and from the
-// log, one by one and many at once.
+// TestReadsFromEverySource: values are the same from memory, from the cache and from the log, in
+// single and batched reads.
 func TestReadsWhateverHolds(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS, cfg.RecentBytes, cfg.ReadBytes = vfs.NewMem(), 20_000, 40_000

@@ -14,16 +14,15 @@ import (
 )
 
 const (
-	// aheadReserve is reserved at a time while revisions run ahead of the wall
-	// clock: 100,000 revisions. It is small because a power loss skips what is
-	// reserved, and a machine that boots again and again must not carry revisions away.
+	// aheadReserve is the size of a reservation while revisions are ahead of the wall clock:
+	// 100,000 revisions. It is small because a power loss skips the reservation, and a reboot loop
+	// must not push revisions far into the future.
 	aheadReserve = time.Second
-	// sequenceReserve is the number of sequences reserved at a time.
+	// sequenceReserve is the number of sequence numbers reserved at a time.
 	sequenceReserve = 4096
 )
 
-// ceiling is what has been reserved on disk: no revision and no sequence above
-// it has ever been issued.
+// ceiling is the reservation on disk: no higher revision or sequence number has ever been issued.
 type ceiling struct {
 	rev crdt.Revision
 	seq uint64
@@ -44,7 +43,7 @@ func decodeCeiling(b []byte) (ceiling, error) {
 	}, nil
 }
 
-// readCeiling returns what was reserved before this start.
+// readCeiling returns the previous run's reservation.
 func readCeiling(db *pebble.DB) (ceiling, error) {
 	b, err := getBytes(db, ceilingKey)
 	if err != nil || b == nil {
@@ -52,7 +51,7 @@ func readCeiling(db *pebble.DB) (ceiling, error) {
 	}
 	c, err := decodeCeiling(b)
 	if !inReach(c.rev) {
-		c.rev = 0 // reserved by a clock that was wrong; the log has what was given out
+		c.rev = 0 // reserved with a wrong clock; the log has the issued revisions
 	}
 	return c, err
 }
@@ -62,15 +61,14 @@ func (c ceiling) covers(rev crdt.Revision, seq uint64) bool {
 	return rev <= c.rev && seq <= c.seq
 }
 
-// ranUntil returns a time until which the store that reserved this ran at the least.
+// ranUntil returns a time at which the store that made this reservation was still running.
 func (c ceiling) ranUntil(reserve time.Duration) time.Time { return c.rev.Add(-reserve).Time() }
 
-// raise returns the ceiling to reserve when rev and seq are the last issued.
+// raise returns the next ceiling, given the last issued rev and seq.
 //
-// While revisions follow the wall clock it is a whole reserve ahead of it, so
-// that traffic which never touches the disk needs one small write in that time.
-// After a power loss revisions continue at the ceiling, ahead of the clock, until
-// the clock has caught up; the reserve is small then.
+// While revisions follow the wall clock, the ceiling is a full reserve ahead of it, so memory-only
+// traffic needs only one small write per reserve. After a power loss revisions continue at the
+// ceiling, ahead of the clock. Reservations are small until the clock catches up.
 func (c ceiling) raise(rev crdt.Revision, seq uint64, now time.Time, reserve time.Duration) ceiling {
 	next := ceiling{rev: max(c.rev, rev), seq: max(c.seq, seq+sequenceReserve)}
 	if farAhead(rev, now, reserve) {
@@ -90,14 +88,14 @@ func (c ceiling) low(rev crdt.Revision, seq uint64, now time.Time, reserve time.
 	return c.rev < rev.Add(reserve/2) || c.seq < seq+sequenceReserve/2
 }
 
-// farAhead reports whether revisions run ahead of the clock by more than clocks of
-// different nodes, one of which numbers the changes, should be apart.
+// farAhead reports whether revisions are further ahead of the local clock than a difference from
+// the leader's clock would explain.
 func farAhead(rev crdt.Revision, now time.Time, reserve time.Duration) bool {
 	return rev.Time().Sub(now) > reserve/2
 }
 
-// reserve makes sure that the disk covers what the batch has issued before anybody
-// gets it: followers do while it is still on its way to the disk here.
+// reserve makes sure that the reservation on disk covers the batch's revisions and sequence
+// numbers. It must be on disk first, because followers receive the batch before it is synced here.
 func (c *committer) reserve(b *batch) error {
 	uptime := c.store.cfg.uptime()
 	c.issued = max(c.issued, c.rev)
@@ -117,7 +115,7 @@ func (c *committer) reserve(b *batch) error {
 	return nil
 }
 
-// raise reserves more, with what else goes to disk.
+// raise adds a higher reservation to b.
 func (c *committer) raise(b *pebble.Batch, now time.Time, uptime time.Duration) {
 	cfg := &c.store.cfg
 	c.reserved = c.reserved.raise(c.issued, c.seq, now, cfg.RevisionReserve)

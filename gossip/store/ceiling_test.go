@@ -51,8 +51,8 @@ func TestCeiling(t *testing.T) {
 	}
 }
 
-// TestReserveRunsOut: changes that never reach the disk use up what was
-// reserved; a crash with the clock set back must not issue a revision again.
+// TestReserveRunsOut: memory-only changes use up the reservation. No revision may be issued twice
+// after a crash with the clock set back.
 func TestReserveRunsOut(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	cfg := testConfig(t)

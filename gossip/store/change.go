@@ -6,7 +6,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// tick returns what names a new local change.
+// tick returns the dot and timestamp of a new local change.
 func (c *committer) tick(b *batch, cls class) (crdt.Dot, crdt.Stamp) {
 	var stamp crdt.Stamp
 	c.clock, stamp = c.clock.Tick(c.now)
@@ -14,7 +14,8 @@ func (c *committer) tick(b *batch, cls class) (crdt.Dot, crdt.Stamp) {
 		if c.doubt && cls.replicated {
 			c.renewDurable(b)
 		}
-		// A disk that was put back has copied what it lost: those names are taken.
+		// After a restore, peers may have sent back our own lost changes. Skip their sequence
+		// numbers.
 		c.seq = max(c.seq, c.head.claims.own.Seq) + 1
 		return crdt.Dot{Origin: c.head.claims.own.Origin, Seq: c.seq}, stamp
 	}
@@ -22,8 +23,8 @@ func (c *committer) tick(b *batch, cls class) (crdt.Dot, crdt.Stamp) {
 	return crdt.Dot{Origin: c.head.claims.memory.Origin, Seq: c.memSeq}, stamp
 }
 
-// put appends a local put. Last is the newest version of the key, nil for
-// none, and held the record of it, which only a replicated key needs.
+// put appends a local put. last is the key's newest version, or nil. stored is its record, which
+// only replicated keys need.
 func (c *committer) put(b *batch, op *Op, last *version, held *crdt.Record, ch crdt.Change) {
 	cls := classOf(op.Key)
 	dot, stamp := c.tick(b, cls)
@@ -37,8 +38,8 @@ func (c *committer) put(b *batch, op *Op, last *version, held *crdt.Record, ch c
 	c.write(b, r, cls, last)
 }
 
-// delete appends the delete of a key that exists, last being its newest
-// version and held the record of it, nil when it is yet to be read.
+// delete appends the delete of an existing key. last is the key's newest version. stored is its
+// record, or nil if it has not been read yet.
 func (c *committer) delete(b *batch, key []byte, last *version, held *crdt.Record) {
 	cls := classOf(key)
 	dot, stamp := c.tick(b, cls)
@@ -72,10 +73,9 @@ func (c *committer) write(b *batch, r *crdt.Record, cls class, last *version) {
 	}
 }
 
-// append gives a change its place in history and adds it to the batch, the
-// index and, if its class says so, the disk. Replaced is the version that
-// existed before it, nil for none, and born when the life it shows began. It
-// reports whether the change goes to disk.
+// append gives a change the next revision and adds it to the batch, the index and, depending on its
+// class, the disk. replaced is the previous version, or nil. createdAt is the creation time of the
+// object's incarnation. It reports whether the change goes to disk.
 func (c *committer) append(b *batch, r *crdt.Record, cls class, replaced *version, born crdt.Stamp) (onDisk bool) {
 	c.rev = c.rev.Next(c.now, c.node)
 	r.Mod, r.Create, r.Version = c.rev, 0, 0
@@ -89,14 +89,14 @@ func (c *committer) append(b *batch, r *crdt.Record, cls class, replaced *versio
 	return c.place(b, r, cls, replaced, born)
 }
 
-// place adds a change that has its place in history, as append does.
+// place is append for a change that already has its revision.
 func (c *committer) place(b *batch, r *crdt.Record, cls class, replaced *version, born crdt.Stamp) (onDisk bool) {
 	if replaced != nil && replaced.lease != 0 && replaced.lease != r.Lease {
 		c.store.lessor.detach(replaced.lease, r.Key)
 	}
 	if cls.durable {
 		c.scratch = crdt.AppendRecord(c.scratch[:0], r)
-		c.tally.rev = max(c.tally.rev, int64(r.Mod)) // a history that was taken over may be of slower clocks
+		c.tally.rev = max(c.tally.rev, int64(r.Mod)) // an installed snapshot may have lower revisions
 		c.tally.records++
 		b.logged = true
 		if b.bulk != nil {
@@ -126,8 +126,8 @@ func (c *committer) place(b *batch, r *crdt.Record, cls class, replaced *version
 	return onDisk
 }
 
-// detach copies what is kept in memory for long out of the message that it came
-// in, which it would hold on to.
+// detach copies a long-lived record's bytes, so that it does not keep the whole network message in
+// memory.
 func detach(r *crdt.Record) {
 	r.Key, r.Value, r.Meta = bytes.Clone(r.Key), bytes.Clone(r.Value), bytes.Clone(r.Meta)
 }

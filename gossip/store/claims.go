@@ -10,15 +10,15 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// claims says which changes a replica includes: with origin o at n, all
-// replicated changes of o up to n.
+// versionVector says which changes a replica includes. An entry n for origin o means that the
+// replica has all replicated changes of o up to sequence number n.
 type claims struct {
-	own    crdt.Dot    // the last of its own on disk
-	memory crdt.Dot    // the last of its own kept in memory
-	others crdt.Vector // of other incarnations; immutable
+	own    crdt.Dot // this store's last durable change
+	memory crdt.Dot // this store's last memory-only change
+	others crdt.Vector // all other origins; immutable
 }
 
-// upTo returns the sequence up to which the changes of o are included.
+// upTo returns the sequence number up to which the changes of o are included.
 func (c *claims) upTo(o crdt.Origin) uint64 {
 	switch o {
 	case c.own.Origin:
@@ -51,7 +51,7 @@ func (c *claims) vector() crdt.Vector {
 	return v
 }
 
-// exactly returns the claims of a replica of the same incarnation that includes v.
+// withEntries returns a version vector with the entries of v and the own origins of c.
 func (c *claims) exactly(v crdt.Vector) claims {
 	next := claims{own: crdt.Dot{Origin: c.own.Origin}, memory: crdt.Dot{Origin: c.memory.Origin}, others: v.Clone()}
 	next.own.Seq, next.memory.Seq = v[c.own.Origin], v[c.memory.Origin]
@@ -60,7 +60,7 @@ func (c *claims) exactly(v crdt.Vector) claims {
 	return next
 }
 
-// setClaims replaces what is claimed.
+// setIncluded replaces the version vector.
 func (c *committer) setClaims(next claims) {
 	for _, v := range []crdt.Vector{c.head.claims.vector(), next.vector()} {
 		for o := range v {
@@ -73,8 +73,8 @@ func (c *committer) setClaims(next claims) {
 	c.updateBeyond(nil)
 }
 
-// mark says that the claims grew by news with the change at rev: the history
-// up to it includes the news.
+// vectorAdvance records that the version vector grew by dots at revision rev. The history up to rev
+// contains those changes.
 type mark struct {
 	rev  int64
 	news []crdt.Dot
@@ -85,7 +85,7 @@ const volatileOrigin = crdt.Origin(1) << 63
 
 func isVolatile(o crdt.Origin) bool { return o&volatileOrigin != 0 }
 
-// lasting returns the part of v that a disk may remember.
+// durableOrigins returns v without the memory-only origins.
 func lasting(v crdt.Vector) crdt.Vector {
 	kept := make(crdt.Vector, len(v))
 	for o, seq := range v {
@@ -96,17 +96,17 @@ func lasting(v crdt.Vector) crdt.Vector {
 	return kept
 }
 
-// Vector returns what this replica includes: with origin o at n, all replicated
-// changes of o up to n. It is the caller's to keep.
+// Vector returns this replica's version vector. An entry n for origin o means that the replica has
+// all replicated changes of o up to n. The caller owns the result.
 func (s *Store) Vector() crdt.Vector {
 	v := s.view.Load()
 	return v.claims.vector()
 }
 
-// Origin returns the incarnation of the data directory.
+// Origin returns the data directory's current origin.
 func (s *Store) Origin() crdt.Origin { return s.view.Load().claims.own.Origin }
 
-// note claims the change d of the store's own, which is visible with the batch.
+// includeOwn adds the local change d to the version vector.
 func (c *committer) note(d crdt.Dot, cls class) {
 	if !cls.replicated {
 		return
@@ -119,7 +119,7 @@ func (c *committer) note(d crdt.Dot, cls class) {
 	}
 }
 
-// claim claims all of v, which the head includes.
+// include adds v to the version vector. The head must contain all changes that v covers.
 func (c *committer) claim(v crdt.Vector) {
 	cl := &c.head.claims
 	var news []crdt.Dot
@@ -153,12 +153,12 @@ func (c *committer) claim(v crdt.Vector) {
 	c.head.marks = append(c.head.marks, mark{rev: c.head.rev, news: news})
 }
 
-// Beyond returns the changes on disk that this replica has of others and does not
-// include: of what is still coming, or never will.
+// Beyond returns the peers' durable changes that this replica has but that its version vector does
+// not cover. Earlier changes of the same origins are still on their way, or lost.
 func (s *Store) Beyond() crdt.Vector { return s.view.Load().beyond }
 
-// updateBeyond notes which of the changes that came are not included yet, and which
-// of those noted before are.
+// updateBeyond adds the records that the version vector does not cover to head.beyond, and removes
+// the entries that it covers by now.
 func (c *committer) updateBeyond(records []*crdt.Record) {
 	h, next := &c.head, crdt.Vector{}
 	for o, seq := range h.beyond {
@@ -176,8 +176,8 @@ func (c *committer) updateBeyond(records []*crdt.Record) {
 	h.beyond = next
 }
 
-// addSeen adds what the state of a key tells of and the view does not include: an
-// edit of what is not included may itself be.
+// addSeen adds the changes in r's own vector that the view does not include. Checking r.Dot is not
+// enough: an included edit may build on a change that is not included.
 func (v *view) addSeen(beyond crdt.Vector, r *crdt.Record) {
 	for o, seq := range r.Seen() {
 		v.addBeyond(beyond, crdt.Dot{Origin: o, Seq: seq})
@@ -190,7 +190,7 @@ func (v *view) addBeyond(beyond crdt.Vector, d crdt.Dot) {
 	}
 }
 
-// saveClaims puts what is claimed anew into the batch with the changes.
+// saveVector adds the changed entries of the version vector to the batch.
 func (c *committer) saveClaims(b *batch) {
 	for o := range c.unsaved {
 		seq := c.head.claims.others[o]
@@ -204,7 +204,7 @@ func (c *committer) saveClaims(b *batch) {
 
 func claimKey(o crdt.Origin) []byte { return numberKey(claimPrefix, int64(o)) }
 
-// readClaims reads the saved claims.
+// readVector reads the saved version vector.
 func (l *loader) readClaims(db *pebble.DB) (err error) {
 	iter, err := db.NewIter(&pebble.IterOptions{
 		LowerBound: []byte{claimPrefix}, UpperBound: []byte{claimPrefix + 1},
@@ -221,7 +221,7 @@ func (l *loader) readClaims(db *pebble.DB) (err error) {
 	for ok := iter.First(); ok; ok = iter.Next() {
 		seq, err := decodeNumber(iter.Value())
 		if err != nil || len(iter.Key()) != 9 {
-			return fmt.Errorf("read claim %x: malformed", iter.Key())
+			return fmt.Errorf("read version vector entry %x: malformed", iter.Key())
 		}
 		o := crdt.Origin(binary.BigEndian.Uint64(iter.Key()[1:]))
 		if o == l.head.claims.own.Origin {
@@ -235,7 +235,7 @@ func (l *loader) readClaims(db *pebble.DB) (err error) {
 	return iter.Error()
 }
 
-// readReplica reads what the log says about replication.
+// readReplica reads the replication metadata.
 func (l *loader) readReplica(db *pebble.DB) error {
 	err := l.readClaims(db)
 	if err != nil {

@@ -10,8 +10,8 @@ type class struct {
 	name       string
 	durable    bool // written to disk before it is visible
 	replicated bool // sent to peers
-	evicted    bool // the oldest go when there are too many
-	holders    bool // changes of who holds a Lease are on disk as well, see holder.go
+	evicted    bool // the oldest keys are deleted above a size limit
+	holders    bool // a change of a Lease's holder is also written to disk, see lease_holder.go
 }
 
 // The classes of keys.
@@ -21,20 +21,19 @@ var (
 	// localDurable is this node's own state, rebuilt from replicated objects
 	// but cheaper to keep.
 	localDurable = class{name: "local", durable: true}
-	// memory changes so often and matters so briefly that no disk sees it.
+	// memory is for short-lived keys that change often. They never reach the disk.
 	memory = class{name: "memory", replicated: true}
-	// lock is memory for what is renewed all the time by who holds it.
+	// lock is like memory, for Leases that their holder renews constantly.
 	lock = class{name: "lock", replicated: true, holders: true}
-	// event is memory for what piles up.
+	// event is like memory, for keys that accumulate.
 	event = class{name: "event", replicated: true, evicted: true}
-	// derived is going to be computed from membership where it is read. Until
-	// then it is kept as memory is.
+	// derived is for node Leases. They are memory-only and never merged.
 	derived = class{name: "derived"}
 	// durable is everything else.
 	durable = class{name: "durable", durable: true, replicated: true}
 )
 
-// The range of the lock class.
+// The key range of the lock class.
 const (
 	locksFrom = "/registry/leases/"
 	locksEnd  = "/registry/leases0"
@@ -72,8 +71,8 @@ func classOf(key []byte) class {
 	return durable
 }
 
-// onDisk returns the class as the keys of the log have it: what is on disk is
-// durable, whatever an older version took its class for.
+// onDisk returns the class for a key that was found in the log. Such a key is durable, even if the
+// version that wrote it classified it differently.
 func (c class) onDisk() class {
 	c.durable = true
 	return c
@@ -82,15 +81,13 @@ func (c class) onDisk() class {
 // counted reports whether keys of the class are part of the digest.
 func (c class) counted() bool { return c.durable && c.replicated }
 
-// Kept reports whether a key's changes are both replicated and on disk: what a
-// backup is made of.
+// Kept reports whether a key is both replicated and durable. Backups consist of these keys.
 func Kept(key []byte) bool {
 	c := classOf(key)
 	return c.durable && c.replicated
 }
 
-// touchesVolatile reports whether [key, end) can hold keys that a restart
-// forgets. End is as in [Compare].
+// touchesVolatile reports whether [key, end) can contain memory-only keys. end is as in [Compare].
 func touchesVolatile(key, end []byte) bool {
 	if len(end) == 0 {
 		return !classOf(key).durable

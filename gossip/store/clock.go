@@ -7,25 +7,24 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// checkClock refuses a time that no revision can say. What is written at such a time
-// could not be told from damage, and what comes after would have no place.
+// checkClock rejects a time too late to be encoded in a revision. A change written at such a time
+// would look like corruption, and no revisions would be left after it.
 //
-// A clock of before the first revision is wrong as well, but does no harm: revisions
-// and stamps go on from the last ones.
+// A time before the first revision is also wrong, but harmless: revisions and timestamps continue
+// from the last ones.
 func checkClock(now time.Time) error {
 	if now.Before(crdt.LastTime) {
 		return nil
 	}
-	return fmt.Errorf("%w: it shows %s; nothing is written until it is set, for example with `timedatectl set-ntp true`",
+	return fmt.Errorf("%w: it shows %s; writes are refused until it is corrected, for example with `timedatectl set-ntp true`",
 		ErrClock, now.UTC().Format(time.DateTime))
 }
 
-// inReach reports whether a revision was given out at a time that can be, or soon
-// after the last such time.
+// plausibleRevision reports whether a revision's time is in the valid range or shortly after it.
 func inReach(r crdt.Revision) bool { return r >= 0 && r.Time().Before(crdt.LastTime.AddDate(1, 0, 0)) }
 
-// readClock reads the clock for the batch that begins, and logs when it goes wrong
-// and when it is right again.
+// readClock reads the clock for a new batch. It logs when the clock becomes invalid and when it
+// becomes valid again.
 func (c *committer) readClock() {
 	before := c.wrongClock
 	c.now = c.store.cfg.Now()
@@ -34,17 +33,17 @@ func (c *committer) readClock() {
 	case before == nil && c.wrongClock != nil:
 		c.store.cfg.Log.Error("writes are refused", "err", c.wrongClock)
 	case before != nil && c.wrongClock == nil:
-		c.store.cfg.Log.Info("the clock is right again, writes go on")
+		c.store.cfg.Log.Info("clock is valid again, accepting writes")
 	}
 }
 
-// atLeast returns the later of now and the time that it must be: what the store had
-// is of the past, and some time went by since it was opened. After a power loss
-// machines without a clock of their own begin at times that are hours apart; they
-// would refuse each other's changes until a time server is there again.
+// atLeast returns now, or a lower bound of the real time if that is later. The bound is the newest
+// timestamp that the store had when it was opened, plus the time since. After a power loss,
+// machines without a hardware clock start with times that are hours apart. Without the bound they
+// would reject each other's changes until they reach a time server.
 //
-// Where neither is a time that can be, as on a new machine that keeps no time, this
-// node cannot judge the clocks of others, and takes any that can be for right.
+// If the result is still impossibly early, as on a new machine without a hardware clock, this node
+// cannot judge other clocks and accepts every valid time.
 func (s *Store) atLeast(now time.Time) time.Time {
 	if then := s.reached.Add(now.Sub(s.opened)); then.After(now) {
 		now = then

@@ -19,8 +19,8 @@ func clockOf(cfg *Config) (set func(time.Time)) {
 	return func(to time.Time) { ahead.Store(int64(time.Until(to))) }
 }
 
-// TestClockBeyondTheEnd: a clock that shows a time that no revision can say has
-// writes refused, with what to do about it. Nothing of that time stays.
+// TestClockBeyondTheEnd: if the clock is too late for a revision, writes fail with advice, and that
+// time is not stored anywhere.
 func TestClockBeyondTheEnd(t *testing.T) {
 	for _, year := range []int{2068, 2070, 2106, 2112, 2200} {
 		cfg := testConfig(t)
@@ -63,8 +63,8 @@ func TestClockBeyondTheEnd(t *testing.T) {
 	}
 }
 
-// TestCeilingOfAWrongClock: a store of before clocks were checked may have reserved
-// revisions up to the end of all while nothing was written.
+// TestCeilingOfAWrongClock: a version that did not check the clock may have reserved all remaining
+// revisions without writing anything.
 func TestCeilingOfAWrongClock(t *testing.T) {
 	cfg := testConfig(t)
 	s, stop := start(t, cfg)
@@ -87,8 +87,8 @@ func TestCeilingOfAWrongClock(t *testing.T) {
 	stop()
 }
 
-// TestClockOfThePast: a machine that keeps no time begins in 1970. Its store takes
-// in what peers that know the time have, and goes on from there.
+// TestClockOfThePast: a machine without a hardware clock starts in 1970. Its store accepts changes
+// from peers with correct clocks and continues from their time.
 func TestClockOfThePast(t *testing.T) {
 	for what, year := range map[string]int{"no clock": 1970, "before time": 1901, "firmware's": 2000} {
 		t.Run(what, func(t *testing.T) {

@@ -13,21 +13,21 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// batch is what is committed together.
+// batch is a group of requests that are committed together.
 type batch struct {
 	reqs    []*request
 	changes []*change
 	bytes   int
 	disk    *pebble.Batch // nil while nothing goes to disk
-	bulk    *bulk         // the changes that do not go through it, nil for none
-	logged  bool          // changes go to disk
-	upTo    int64         // the newest of those
-	reset   bool          // the past is gone: watchers end
+	bulk    *bulk // changes that are ingested as a table instead; may be nil
+	logged  bool // contains durable changes
+	upTo    int64 // revision of the newest durable change
+	reset   bool // the retained history was dropped: watchers end
 	view    *view
 
-	term     term.ID // that begins with it, zero for none
-	abandons bool    // what is not confirmed by then is not part of the history
-	hidden   bool    // it is a part of a state that is not whole: nobody sees it
+	term     term.ID // the term that starts with this batch, zero for none
+	abandons bool // earlier unconfirmed batches are not part of the history
+	hidden   bool // part of an incomplete snapshot: never visible
 }
 
 // committer evaluates writes in order. Its fields belong to the goroutine that
@@ -45,27 +45,27 @@ type committer struct {
 	reserved   ceiling
 	pace       pace
 	tally      tally
-	now        time.Time                // when the present batch began
-	wrongClock error                    // why now cannot be, nil if it can
+	now        time.Time // when the current batch began
+	wrongClock error // why now is invalid, or nil
 	request    *request                 // being evaluated
-	unsaved    map[crdt.Origin]struct{} // whose claims have grown in the present batch
+	unsaved    map[crdt.Origin]struct{} // version vector entries changed in the current batch
 	holders    map[string]struct{}      // keys of Leases whose holder, or tombstone, is on disk
-	orphans    crdt.Vector              // see holder.go
+	orphans    crdt.Vector // see lease_holder.go
 
-	bulks    int   // tables made
-	inFlight *bulk // the last of them, until it is in the log
+	bulks    int // number of tables created
+	inFlight *bulk // the last table, until it is ingested
 
-	leads      bool         // a term that began since the store was opened
-	copies     uint64       // begun, of other replicas' histories
-	overlay    *overlay     // nil unless the state of another replica is being taken over
-	doubt      bool         // the disk may be an older one, see Config.RunFile
-	space      func() error // the disk has room, asked once per batch
-	leased     func() bool  // see [Leader], asked once per batch
+	leads      bool // this node has started a term since the store was opened
+	copies     uint64 // number of the current [Copy]
+	overlay    *overlay // nil unless a leader's snapshot is being installed
+	doubt      bool // the disk may have been restored, see Config.RunFile
+	space      func() error // checks for free space, once per batch
+	leased     func() bool // see [Leader]; checked once per batch
 	events     eviction
 	tombstones tombstones
-	garbage    []int64 // revisions in the log that nobody needs
+	garbage    []int64 // revisions to delete from the log
 	settled    bool    // the history has been trimmed to the floor
-	stale      bool    // tombstones, or all of the history before the floor, went since the last view
+	stale      bool // tombstones or old history were dropped since the last view
 	scratch    []byte
 }
 
@@ -89,8 +89,8 @@ func newCommitter(s *Store, ld *loader, reserved ceiling, p pace) *committer {
 	}
 }
 
-// begin takes up what the disk has of Leases, reserves what the first revision
-// needs and clears up after a compaction that was cut short.
+// begin recovers the Leases on disk, reserves the first revisions and finishes an interrupted
+// compaction.
 func (c *committer) begin(held []*crdt.Record, garbage []version) error {
 	now := c.store.opened
 	b := c.store.db.NewBatch()
@@ -107,12 +107,11 @@ func (c *committer) begin(held []*crdt.Record, garbage []version) error {
 	return c.sweep()
 }
 
-// release gives back what was reserved and not used. The committer must not be
-// used after.
+// release returns the unused part of the reservation. The committer must not be used afterwards.
 func (c *committer) release() error {
 	rev := c.rev
 	if now := c.store.cfg.Now(); checkClock(now) == nil {
-		rev = max(rev, crdt.RevisionAt(now, c.node)) // the next start sees how long ago it was
+		rev = max(rev, crdt.RevisionAt(now, c.node)) // tells the next start when this run ended
 	}
 	b := c.store.db.NewBatch()
 	c.must(b.Set(ceilingKey, encodeCeiling(ceiling{rev: rev, seq: c.seq}), nil))
@@ -126,8 +125,8 @@ func (c *committer) release() error {
 	return nil
 }
 
-// run commits what is queued, batch by batch, until ctx ends or the log fails.
-// Batches leave through out in order.
+// run commits queued requests in batches until ctx ends or the log fails. It sends the batches to
+// out in order.
 func (c *committer) run(ctx context.Context, out chan<- *batch) error {
 	defer c.refuse()
 	for {
@@ -154,7 +153,7 @@ func (c *committer) run(ctx context.Context, out chan<- *batch) error {
 	}
 }
 
-// next waits for a request, tidying up meanwhile.
+// next waits for a request. While it waits, it compacts and removes old tombstones.
 func (c *committer) next(ctx context.Context, out chan<- *batch) (*request, bool) {
 	for {
 		select {
@@ -172,7 +171,7 @@ func (c *committer) next(ctx context.Context, out chan<- *batch) (*request, bool
 			continue
 		}
 		if err := c.sweep(); err != nil {
-			c.store.cfg.Log.Warn("compacted revisions are not removed", "err", err)
+			c.store.cfg.Log.Warn("cannot remove compacted revisions", "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -184,9 +183,8 @@ func (c *committer) next(ctx context.Context, out chan<- *batch) (*request, bool
 	}
 }
 
-// fill adds what else is queued to the batch, up to its bounds, and what comes
-// until the batch before is on disk: each batch costs a sync, here and on every
-// peer, whatever is in it.
+// fill adds more requests to the batch until the batch is full, or until the queue is empty and the
+// previous batch is on disk. Each batch costs one sync here and on every peer, whatever its size.
 func (c *committer) fill(b *batch) {
 	for b.bytes < c.store.cfg.BatchBytes && len(b.reqs) < c.store.cfg.QueueLength {
 		select {
@@ -205,14 +203,14 @@ func (c *committer) fill(b *batch) {
 	<-c.store.idle
 }
 
-// pass sends out a batch that needs no sync.
+// sendUnsynced sends a batch that needs no sync to the publisher.
 func (c *committer) pass(b *batch, out chan<- *batch) {
 	<-c.store.idle
 	c.store.feed(b.view)
 	out <- b
 }
 
-// refuse answers what is still queued when the committer ends.
+// failQueued fails the requests that are still queued when the committer ends.
 func (c *committer) refuse() {
 	for {
 		select {
@@ -252,20 +250,20 @@ func (c *committer) disk(b *batch) *pebble.Batch {
 	return b.disk
 }
 
-// must ends the process for an error that a batch in memory cannot have.
+// must panics on an error that an in-memory Pebble batch cannot return.
 func (c *committer) must(err error) {
 	if err != nil {
 		panic(fmt.Sprintf("store: add to batch: %v", err))
 	}
 }
 
-// freeze returns the present state as a view.
+// freeze returns the current state as a view.
 func (c *committer) freeze() *view {
 	c.stale = false
 	return c.head.freeze()
 }
 
-// seal starts the batch on its way to disk and fixes the view it makes.
+// seal freezes the batch's view and starts writing the batch to disk.
 func (c *committer) seal(b *batch) error {
 	if !c.store.following.Load() {
 		c.evict(b)

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestFill: what comes while the batch before is on its way to disk goes into
-// one batch; without a batch before, none waits for company.
+// TestFill: requests that arrive during a sync form one batch. If no sync is running, a request
+// does not wait for others.
 func TestFill(t *testing.T) {
 	s, err := Open(testConfig(t))
 	if err != nil {

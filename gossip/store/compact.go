@@ -10,8 +10,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// History entries trimmed at a time: after each batch of writes, and while
-// nothing else is to do.
+// The number of history entries trimmed at a time: after each batch, and while idle.
 const (
 	trimBusy = 256
 	trimIdle = 2048
@@ -20,10 +19,9 @@ const (
 // sweepBatch is the number of revisions removed from disk in one batch.
 const sweepBatch = 4096
 
-// Compact gives up the past before rev: reads and watches before it get
-// [ErrCompacted] from now on, and what only they need is removed in the
-// background. It fails with [ErrCompacted] when that has happened already and
-// with [ErrFutureRevision] when rev has not.
+// Compact discards the history before rev. Earlier reads and watches get [ErrCompacted] from now
+// on, and old versions are removed in the background. It fails with [ErrCompacted] if rev is
+// already compacted, and with [ErrFutureRevision] if rev does not exist yet.
 func (s *Store) Compact(ctx context.Context, rev int64) error {
 	if s.forwards(nil) {
 		return s.leader.Compact(ctx, rev)
@@ -49,8 +47,8 @@ func (c *committer) setFloor(rev int64) {
 	c.settled = false
 }
 
-// bound moves the floor up when the history has outgrown its bounds, leaving
-// an eighth of each so that it does not happen with every write.
+// limitHistory raises the floor when the retained history exceeds a limit. It frees an eighth of
+// each limit, so that this does not happen on every write.
 func (c *committer) bound() {
 	h, cfg := &c.head, &c.store.cfg
 	if len(h.history) <= cfg.HistoryEntries && h.historyBytes <= cfg.HistoryBytes && h.historyMemory <= cfg.HistoryMemory {
@@ -70,13 +68,14 @@ func (c *committer) bound() {
 	}
 }
 
-// trim takes up to limit changes before the floor out of the history. It
-// reports whether it got anywhere: reads under way may hold it up.
+// trim removes up to limit changes before the floor from the history. It reports whether it made
+// progress; running reads can block it.
 func (c *committer) trim(limit int) bool {
 	if c.settled {
 		return false
 	}
-	// Not beyond the floor that readers see, which may still be that of another history.
+	// Stay below the floor that readers see, which may still belong to the history before a
+	// snapshot.
 	floor := min(c.store.view.Load().floor, c.head.floor)
 	force := int64(0)
 	h, cfg := &c.head, &c.store.cfg
@@ -84,17 +83,17 @@ func (c *committer) trim(limit int) bool {
 		force = floor
 	}
 	before := len(c.head.history)
-	to := min(floor, c.store.pins.trim(floor, force)) // which may have been further in another history
+	to := min(floor, c.store.pins.trim(floor, force)) // pins may be further ahead, from before a snapshot
 	past := c.head.past.Clone()
 	garbage, done := c.head.trim(to, limit, func(v *version) { c.leavePast(past, v) })
 	c.head.past = past
 	c.collect(garbage)
 	c.settled = done && to == c.head.floor
-	c.stale = c.stale || c.settled // lets the memory of the old view go
+	c.stale = c.stale || c.settled // a new view frees the old one's memory
 	return c.settled || len(c.head.history) < before
 }
 
-// leavePast notes that history tells of v no more.
+// markCompacted adds v to the vector of changes that have left the retained history.
 func (c *committer) leavePast(past crdt.Vector, v *version) {
 	c.leaveDot(past, v.dot)
 	if !v.joined {
@@ -105,11 +104,11 @@ func (c *committer) leavePast(past crdt.Vector, v *version) {
 			c.leaveDot(past, crdt.Dot{Origin: o, Seq: seq})
 		}
 	} else {
-		past.Join(c.head.claims.vector()) // too much is safe
+		past.Join(c.head.claims.vector()) // covering too much is safe
 	}
 }
 
-// collect notes which of the versions are to be removed from disk.
+// collect queues the durable versions for deletion from disk.
 func (c *committer) collect(garbage []version) {
 	for i := range garbage {
 		if garbage[i].rec == nil {
@@ -118,13 +117,13 @@ func (c *committer) collect(garbage []version) {
 	}
 	if len(c.garbage) >= sweepBatch {
 		if err := c.sweep(); err != nil {
-			c.store.cfg.Log.Warn("compacted revisions are not removed", "err", err)
+			c.store.cfg.Log.Warn("cannot remove compacted revisions", "err", err)
 		}
 	}
 }
 
-// sweep removes the garbage from disk, together with the floor that makes it
-// garbage. It does not wait for the disk: losing both in a crash is harmless.
+// sweep deletes the queued versions from disk, atomically with saving the floor. It does not sync:
+// losing both in a crash is harmless.
 func (c *committer) sweep() error {
 	for len(c.garbage) > 0 {
 		if !c.store.space.Spare() {

@@ -11,16 +11,15 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// Config is what a [Store] needs to know. Use [DefaultConfig] and change what
-// differs.
+// Config configures a [Store]. Start from [DefaultConfig].
 type Config struct {
-	// Dir holds the store's files. It is made when it does not exist.
+	// Dir holds the store's files. It is created if it does not exist.
 	Dir string
-	// Node goes into every revision.
+	// Node is the node number that is part of every revision.
 	Node crdt.NodeNumber
 	// Now reads the wall clock.
 	Now func() time.Time
-	// Log receives what an operator should know.
+	// Log receives messages for the operator.
 	Log *slog.Logger
 	// FS is the file system Dir is on.
 	FS vfs.FS
@@ -33,14 +32,14 @@ type Config struct {
 	// BatchBytes ends a commit batch once its changes reach it.
 	BatchBytes int
 
-	// HistoryEntries and HistoryBytes bound the changes kept for reads and
-	// watches in the past, HistoryMemory the bytes of those that only memory
-	// holds. Beyond any of them the oldest are compacted away.
+	// HistoryEntries and HistoryBytes limit the retained history, which serves reads and watches at
+	// old revisions. HistoryMemory limits the bytes of its memory-only changes. Above any of these
+	// limits the oldest changes are compacted.
 	HistoryEntries int
 	HistoryBytes   int64
 	HistoryMemory  int64
-	// EventBytes bounds the keys and values of Events, which only memory
-	// holds. Beyond it the oldest are deleted.
+	// EventBytes limits the keys and values of Events, which are memory-only. Above it the oldest
+	// are deleted.
 	EventBytes int64
 	// RecentBytes bounds the newest changes kept in memory for watchers and
 	// reads.
@@ -58,50 +57,47 @@ type Config struct {
 	CacheBytes    int64
 	MemTableBytes int
 
-	// MinFreeBytes is what must be free on the disk for a write to be accepted.
-	// BallastBytes is set aside in a file and given up when the disk fills
-	// regardless.
+	// MinFreeBytes is the free disk space that a write requires. BallastBytes is the size of a file
+	// that is deleted to free space if the disk fills up anyway.
 	MinFreeBytes int64
 	BallastBytes int64
 
 	// RevisionReserve is how far ahead of use revisions are reserved on disk.
 	RevisionReserve time.Duration
-	// Boot names the boot of the machine, and Uptime tells how long ago it was, by a clock
-	// that nobody sets. After a crash of the process they tell how few of the reserved
-	// revisions can have been used. Empty: unknown.
+	// Boot identifies the machine's current boot, and Uptime returns the monotonic time since that
+	// boot. After a process crash they limit how many reserved revisions can have been used. An
+	// empty Boot means unknown.
 	Boot   string
 	Uptime func() time.Duration
 
-	// Schema tells how the lists of an object are merged; nil for none.
+	// Schema says how the lists in an object are merged. It may be nil.
 	Schema crdt.Schema
-	// Hold, when set, is called after a local replicated write is durable and
-	// visible, with the store's revision then; its caller is answered once
-	// release has been called, which may happen at once, later or never: closing
-	// the store answers the rest. Hold must not block.
+	// Hold, if set, delays the reply to a local replicated write until peers have it. It is called
+	// with the store's revision once the write is durable and visible. The writer gets its reply
+	// when release is called, which may happen at once, later or never; closing the store replies
+	// to all waiting writers. Hold must not block. It is not used once the replica has a shared
+	// history.
 	Hold func(rev int64, release func())
-	// MaxDrift is how far ahead of Now a peer's stamp may be, or ahead of what the
-	// store had when it was opened when Now is behind that. After a change from ahead
-	// the stamps of this node are ahead, too, until Now has caught up.
+	// MaxDrift is how far a peer's timestamp may be ahead of Now. If Now is behind the newest
+	// change that the store had when it was opened, that change is the reference instead. After a
+	// change from the future, this node's timestamps are also ahead until Now catches up.
 	MaxDrift time.Duration
-	// TombstoneKeep bounds how long deletes are remembered for peers that have
-	// not seen them.
+	// TombstoneKeep limits how long a tombstone is kept for peers that have not seen the delete.
 	TombstoneKeep time.Duration
-	// Fingerprint tells this directory from a copy of it: when it differs from
-	// the one at the last start, a new incarnation begins. Empty, it is made of
-	// the machine's identity and the files' place on the disk.
+	// Fingerprint distinguishes this directory from a copy. If it has changed since the last start,
+	// the store takes a new origin. If it is empty, it is derived from the machine's identity and
+	// the files' inodes.
 	Fingerprint string
-	// RunFile lies outside of Dir where a boot of the machine clears it, empty for
-	// nowhere. It and the log get the same random number at each start and stop. When
-	// they differ at a start, the disk may be what it was some time ago, and others have
-	// changes that it has lost: the first change of this node's own is of a new
-	// incarnation then, unless [Store.Trust] is called before.
+	// RunFile is a path outside Dir that a reboot clears, or empty. Each start and stop writes the
+	// same random ID to this file and to the log. If the two differ at a start, the disk may have
+	// been restored, and peers may have changes that it has lost. The store then takes a new origin
+	// before its first local change, unless [Store.Trust] is called first.
 	RunFile string
 }
 
-// MaxRequestBytes is how large a request may be unless a [Config] says otherwise.
-// etcd takes 1.5 MiB of protocol buffers. The same object is longer in JSON, which
-// is what is stored here: where a string has <, & or a control character, six bytes
-// stand for one.
+// MaxRequestBytes is the default limit of a request's size. etcd accepts 1.5 MiB of protocol
+// buffers. This store holds JSON, in which the same object is larger: a <, an & or a control
+// character in a string takes six bytes.
 const MaxRequestBytes = 10 << 20
 
 // DefaultConfig returns the configuration of a store in dir.
@@ -130,12 +126,12 @@ func DefaultConfig(dir string) Config {
 		RevisionReserve: time.Hour,
 		Boot:            boot,
 		Uptime:          uptime,
-		MaxDrift:        24 * time.Hour, // more than any mistake about time zones
+		MaxDrift:        24 * time.Hour, // more than any time zone mistake
 		TombstoneKeep:   24 * time.Hour,
 	}
 }
 
-// Validate reports the first thing wrong with the configuration.
+// Validate returns the first error in the configuration.
 func (c Config) Validate() error {
 	switch {
 	case c.Dir == "":
@@ -143,11 +139,11 @@ func (c Config) Validate() error {
 	case c.Now == nil || c.Log == nil || c.FS == nil:
 		return errors.New("validate store config: no clock, logger or file system")
 	case c.Boot != "" && c.Uptime == nil:
-		return errors.New("validate store config: a boot without its uptime")
+		return errors.New("validate store config: Boot is set without Uptime")
 	case c.RevisionReserve < aheadReserve:
 		return fmt.Errorf("validate store config: revision reserve %v is below %v", c.RevisionReserve, aheadReserve)
 	case c.MaxDrift <= 0 || c.TombstoneKeep <= 0:
-		return errors.New("validate store config: drift or keep of tombstones is not positive")
+		return errors.New("validate store config: MaxDrift and TombstoneKeep must be positive")
 	case c.MinFreeBytes < 0 || c.BallastBytes < 0 || c.CacheBytes < 0:
 		return errors.New("validate store config: a size is negative")
 	}

@@ -14,22 +14,21 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// ConflictPrefix is where what lost in merges is kept, as replicated keys. Key
-// and value follow from the conflict alone, so that replicas that find the same
-// one write the same.
+// ConflictPrefix is the prefix of the replicated keys that record the losing values of merges. Key
+// and value depend only on the conflict, so replicas that detect the same conflict write the same
+// entry.
 const ConflictPrefix = "/moot/conflicts/"
 
-// observedPrefix is where those among them are that [crdt.Conflict.Observed]
-// tells: each side of a cut makes them by the second, and they must not push
-// out what people wrote.
+// observedPrefix is the prefix for conflicts that are [crdt.Conflict.Observed]. Both sides of a
+// partition produce them every second, and they must not displace conflicts between users' writes.
 const observedPrefix = ConflictPrefix + "observed/"
 
-// maxConflicts bounds how many of either kind are kept; the oldest go.
+// maxConflicts limits the number of conflicts of each kind. The oldest are deleted.
 const maxConflicts = 1000
 
 var conflictEnd = []byte("/moot/conflicts0")
 
-// Conflicts returns what lost in merges and is kept to be seen, oldest first.
+// Conflicts returns the recorded conflicts, oldest first.
 func (s *Store) Conflicts(ctx context.Context) ([]crdt.Conflict, error) {
 	res, err := s.Range(ctx, RangeRequest{Key: []byte(ConflictPrefix), End: conflictEnd})
 	if err != nil {
@@ -47,16 +46,16 @@ func (s *Store) Conflicts(ctx context.Context) ([]crdt.Conflict, error) {
 	return all, nil
 }
 
-// keepConflicts writes down what lost, unless that has been done.
+// recordConflicts stores the conflicts that are not stored yet.
 func (c *committer) keepConflicts(b *batch, lost []crdt.Conflict) {
 	added := map[string]bool{}
 	for i := range lost {
 		if strings.HasPrefix(lost[i].Key, "/moot/") || !classOf([]byte(lost[i].Key)).durable {
-			continue // nobody's work
+			continue // not written by a user
 		}
 		value, err := json.Marshal(&lost[i])
 		if err != nil {
-			c.store.cfg.Log.Error("conflict is not kept", "key", lost[i].Key, "err", err)
+			c.store.cfg.Log.Error("cannot record conflict", "key", lost[i].Key, "err", err)
 			continue
 		}
 		sum := sha256.Sum256(value)
@@ -76,7 +75,7 @@ func (c *committer) keepConflicts(b *batch, lost []crdt.Conflict) {
 	}
 }
 
-// trimConflicts deletes the oldest conflicts of one kind beyond the bound.
+// trimConflicts deletes the oldest conflicts of one kind above maxConflicts.
 func (c *committer) trimConflicts(b *batch, prefix string) {
 	type kept struct {
 		key []byte

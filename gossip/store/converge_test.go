@@ -76,7 +76,7 @@ func (c *cluster) records(rs []*crdt.Record) string {
 	return strings.Join(all, "; ")
 }
 
-// settle exchanges until nobody has news.
+// settle exchanges frames until there are none left.
 func (c *cluster) settle() {
 	c.t.Helper()
 	n := len(c.trace)
@@ -143,7 +143,7 @@ func (r *replica) checkSeen() {
 	}
 }
 
-// checkDigest compares the digest that was kept with one made afresh.
+// checkDigest compares the incrementally updated digest with a recomputed one.
 func (r *replica) checkDigest() {
 	r.t.Helper()
 	var want Digest
@@ -164,8 +164,8 @@ func (r *replica) checkDigest() {
 	}
 }
 
-// checkAcked makes sure that every write that was acknowledged is part of what
-// its key holds, or part of what was deleted and forgotten.
+// checkAcked checks that every acknowledged write is included in its key's state or in the
+// forgotten deletes.
 func (c *cluster) checkAcked() {
 	c.t.Helper()
 	s := c.replicas[0].s
@@ -237,9 +237,9 @@ func replicationSeeds(quick int) []uint64 {
 	return seeds
 }
 
-// TestReplicasConverge lets three replicas write, exchange frames in random
-// order, hang up, compact, crash and restart. In the end all hold the same,
-// nothing acknowledged is missing, and every watcher saw one history.
+// TestReplicasConverge lets three replicas write, exchange frames in random order, disconnect,
+// compact, crash and restart. In the end all have the same content, no acknowledged write is
+// missing, and every watcher has seen a consistent history.
 func TestReplicasConverge(t *testing.T) {
 	for _, seed := range replicationSeeds(25) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

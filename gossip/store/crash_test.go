@@ -27,11 +27,10 @@ func (w *written) snapshot() map[string]string {
 	return maps.Clone(w.acked)
 }
 
-// TestPowerLoss takes the power away at random moments of a write storm, with
-// a random part of what was not synced on disk. All that was acknowledged must
-// be there, and no revision or sequence may come twice, although the clock is
-// set now and then, and back in the end. Followers get revisions before they are on
-// disk here.
+// TestPowerLoss simulates power losses at random moments of heavy writing, keeping a random part of
+// the unsynced data. All acknowledged writes must survive. No revision or sequence number may be
+// issued twice, although the clock is changed now and then and finally set back. Followers receive
+// revisions before they are on disk here.
 func TestPowerLoss(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	cfg := testConfig(t)
@@ -118,7 +117,7 @@ func checkCrashed(t *testing.T, i int, cfg Config, fs *vfs.MemFS, acked map[stri
 			t.Errorf("crash %d: %s went back from %d to %d", i, key, m, n)
 		}
 	}
-	// The history is whole: versions of a key that are still there follow on.
+	// The history is complete: the remaining versions of a key are consecutive.
 	v := s.view.Load()
 	v.items.Ascend(func(it *item) bool {
 		for j := 1; j < len(it.versions); j++ {
@@ -159,7 +158,7 @@ func TestCrashLoop(t *testing.T) {
 	}
 }
 
-// TestCleanRestarts: a clean stop gives back what was reserved.
+// TestCleanRestarts: a clean stop returns the unused reservation.
 func TestCleanRestarts(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()

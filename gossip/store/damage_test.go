@@ -52,8 +52,8 @@ func storeFiles(t *testing.T, dir string) []string {
 	return files
 }
 
-// TestDamage spoils each file in turn. The store must either say so in one
-// line, or serve everything that was acknowledged.
+// TestDamage corrupts each file in turn. The store must either report that in one line, or serve
+// all acknowledged writes.
 func TestDamage(t *testing.T) {
 	const n = 300
 	cfg := killed(t, n)

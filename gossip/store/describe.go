@@ -6,19 +6,18 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// prepared is what the caller of a put has worked out ahead of its turn: which
-// fields the put changes. It holds as long as the version it was compared with
-// is still the newest.
+// prepared holds the fields that a put changes, computed by the caller before it queues the write.
+// It is valid while the version it was compared with is still the newest.
 type prepared struct {
 	ready  bool
-	rev    int64        // of that version, 0 when the key was unknown
-	held   *crdt.Record // that version, nil when the key was unknown
+	rev    int64 // revision of that version, 0 if the key was unknown
+	held   *crdt.Record // record of that version, nil if the key was unknown
 	change crdt.Change
 }
 
-// prepare describes what the operations of a transaction will do, so that the
-// committer need not. It reads and decodes, in the caller's goroutine, and
-// skips what cannot come to pass as things stand.
+// prepare computes the changed fields of a transaction's operations. It reads and decodes in the
+// caller's goroutine, to save the committer that work. It skips operations whose condition is
+// already false.
 func (s *Store) prepare(t *Txn) []prepared {
 	var all []prepared
 	v := s.view.Load()
@@ -55,7 +54,7 @@ func (s *Store) prepareOp(v *view, t *Txn, op *Op, then bool) (p prepared, ok bo
 	if last != nil {
 		r, err := s.record(last)
 		if err != nil {
-			return prepared{}, false // the committer finds out why
+			return prepared{}, false // the committer reports the error
 		}
 		p.rev, p.held = last.rev, r
 	}
@@ -66,7 +65,7 @@ func (s *Store) prepareOp(v *view, t *Txn, op *Op, then bool) (p prepared, ok bo
 	return p, true
 }
 
-// fits reports whether last is the version that p was prepared for.
+// validFor reports whether last is the version that p was prepared for.
 func (p *prepared) fits(last *version) bool {
 	if p == nil || !p.ready {
 		return false
@@ -74,7 +73,7 @@ func (p *prepared) fits(last *version) bool {
 	return last == nil && p.rev == 0 || last != nil && last.rev == p.rev
 }
 
-// value returns what the key held.
+// value returns the key's previous value.
 func (p *prepared) value() []byte {
 	if p.held == nil {
 		return nil
@@ -82,8 +81,8 @@ func (p *prepared) value() []byte {
 	return p.held.Value
 }
 
-// refuted reports whether a guard on the revision of key cannot hold with last
-// as its newest version.
+// cannotSucceed reports whether a condition on the key's revision is false when last is its newest
+// version.
 func (t *Txn) refuted(key []byte, last *version) bool {
 	var rev int64
 	if last != nil && !last.deleted {
@@ -98,8 +97,8 @@ func (t *Txn) refuted(key []byte, last *version) bool {
 	return false
 }
 
-// describe returns the record that a put replaces, nil for none, and what the
-// put changes. P may be nil.
+// describe returns the record that a put replaces (nil for none) and the fields that the put
+// changes. p may be nil.
 func (c *committer) describe(op *Op, last *version, p *prepared) (*crdt.Record, crdt.Change) {
 	cls := classOf(op.Key)
 	if !cls.replicated {
@@ -115,23 +114,22 @@ func (c *committer) describe(op *Op, last *version, p *prepared) (*crdt.Record, 
 	return now.held, crdt.DescribeChange(now.value(), op.Value, c.store.cfg.Schema)
 }
 
-// held returns the record of the newest version of a key, nil for none. One
-// that cannot be read any more counts as a delete by the same change, so that
-// the key can still be written.
+// storedRecord returns the record of a key's newest version, or nil. An unreadable record is
+// treated as a delete with the same dot, so that the key can still be written.
 func (c *committer) held(key []byte, last *version) *crdt.Record {
 	if last == nil {
 		return nil
 	}
 	r, err := c.store.record(last)
 	if err != nil {
-		c.store.cfg.Log.Error("what a write replaces cannot be read", "key", string(key), "err", err)
+		c.store.cfg.Log.Error("cannot read the previous value of a key", "key", string(key), "err", err)
 		return &crdt.Record{Key: key, Deleted: true, Dot: last.dot, Stamp: max(last.born, 1)}
 	}
 	return r
 }
 
-// quickChange describes a put of what is renewed all the time, which merges
-// whole: two holders' fields of one Lease make no sense together.
+// quickChange describes a put of a memory-only key without comparing fields. Such values merge as a
+// whole: mixing the fields of two holders of a Lease makes no sense.
 func quickChange(value []byte) crdt.Change {
 	return crdt.Change{UID: quickText(value, `"uid":"`), APIVersion: quickText(value, `"apiVersion":"`)}
 }
@@ -152,5 +150,5 @@ func quickText(value []byte, name string) string {
 	return string(text[:end])
 }
 
-// maxText bounds what is taken for a UID or a version.
+// maxText limits the length of a UID or an API version.
 const maxText = 256

@@ -9,8 +9,8 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// Digest sums up the visible content of the replicated durable keys. Replicas
-// that hold the same have the same digest, whatever the order they got it in.
+// Digest is a checksum of the visible keys that are replicated and durable. Replicas with the same
+// content have the same digest, in whatever order they received it.
 type Digest struct {
 	Sum  uint64
 	Keys int64
@@ -19,17 +19,16 @@ type Digest struct {
 // String returns the digest in hexadecimal, for comparison.
 func (d Digest) String() string { return fmt.Sprintf("%016x-%d", d.Sum, d.Keys) }
 
-// Digest returns the digest of what is visible.
+// Digest returns the digest of the visible state.
 func (s *Store) Digest() Digest { return s.view.Load().digest }
 
-// Shows returns the newest visible revision and the digest of what is visible then.
+// Shows returns the newest visible revision and the digest at that revision.
 func (s *Store) Shows() (revision int64, d Digest) {
 	v := s.view.Load()
 	return v.rev, v.digest
 }
 
-// with returns the digest with v in it, without the one with v out of it. A
-// version that does not count has no sum.
+// with adds v to the digest; without removes it. Versions that do not count have a zero sum.
 func (d Digest) with(v *version) Digest {
 	if v.sum == 0 {
 		return d
@@ -44,8 +43,8 @@ func (d Digest) without(v *version) Digest {
 	return Digest{Sum: d.Sum - v.sum, Keys: d.Keys - 1}
 }
 
-// digestOf returns the share of one key: a hash of key, UID and value, 0 for a
-// delete alone.
+// digestOf returns one key's part of the digest: a hash of key, UID and value. It is 0 only for a
+// delete.
 func digestOf(r *crdt.Record) uint64 {
 	if r.Deleted {
 		return 0
@@ -61,7 +60,7 @@ func digestOf(r *crdt.Record) uint64 {
 	return max(d.Sum64(), 1)
 }
 
-// hashUID tells UIDs apart, 0 being none.
+// hashUID returns a hash of uid. It is 0 only for an empty UID.
 func hashUID(uid string) uint32 {
 	if uid == "" {
 		return 0

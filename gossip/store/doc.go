@@ -1,22 +1,25 @@
-// Package store is the durable, multi-version key-value store of one node: what
-// etcd is to other clusters. DESIGN.md describes how it works and where to start
-// reading.
+// Package store is one node's durable, multi-version key-value store. It takes the place of etcd.
+// DESIGN.md explains how it works and where to start reading.
 //
-// [Open] reads the index into memory, [Store.Run] serves writes. Reads and watches work
-// from Open to [Store.Close]. Nothing is visible before it is durable.
+// [Open] loads the index into memory, and [Store.Run] serves writes. Reads and watches work from
+// Open until [Store.Close]. Nothing is visible before it is durable.
 //
 // # Goroutines
 //
-// Run owns the committer, which evaluates writes in order, the publisher, which waits for
-// the disk and answers, and the expiry of leases. While a table of a batch is taken in
-// there is one more, which the publisher waits for. Each [Watcher] owns one until it is
-// closed. Pebble owns its own between Open and Close.
+// Run owns three goroutines: the committer evaluates writes in order, the publisher waits for the
+// disk and replies, and a third expires leases. Ingesting a large batch as a table takes one more,
+// which the publisher waits for. Each [Watcher] owns a goroutine until it is closed. Pebble has its
+// own between Open and Close.
 //
-// # What it refuses
+// # Limits
 //
-// Changes of peers that are malformed, of a class that stays on its node, or stamped too
-// far in the future ([ErrRejected], [crdt.ErrDrift]), peers that lack what is forgotten
-// ([ErrForgotten]), requests over the size bound ([ErrTooLarge]), reads and watches behind
-// the history ([ErrCompacted]), writes while the disk is nearly full ([ErrNoSpace]), and a
-// directory that another process holds ([ErrLocked]).
+// The store rejects:
+//
+//   - peers' changes that are malformed or of a local key class ([ErrRejected]), or whose
+//     timestamp is too far in the future ([crdt.ErrDrift]);
+//   - peers that have missed deletes whose tombstones are gone ([ErrForgotten]);
+//   - requests above the size limit ([ErrTooLarge]);
+//   - reads and watches before the retained history ([ErrCompacted]);
+//   - writes while the disk is nearly full ([ErrNoSpace]);
+//   - a directory that another process has open ([ErrLocked]).
 package store

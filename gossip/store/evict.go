@@ -1,15 +1,15 @@
 package store
 
-// eviction bounds the keys of the event class, which pile up in memory for as
-// long as their leases last. Its fields belong to the committer.
+// eviction limits the keys of the event class, which stay in memory until their leases expire. The
+// committer owns its fields.
 type eviction struct {
 	limit int64
-	bytes int64   // of the keys that exist
-	keys  int     // that exist
+	bytes int64 // size of the existing keys
+	keys  int // number of existing keys
 	order []entry // puts, oldest first; some have been replaced since
 }
 
-// noteChange keeps account of a change to a key of the class.
+// noteChange accounts for a change to a key of the event class.
 func (e *eviction) noteChange(v, replaced *version, key []byte) {
 	if replaced != nil {
 		e.bytes -= int64(replaced.size)
@@ -23,8 +23,8 @@ func (e *eviction) noteChange(v, replaced *version, key []byte) {
 	e.order = append(e.order, entry{rev: v.rev, key: key})
 }
 
-// evict deletes the oldest keys of the event class until the rest fit. Those
-// of other nodes get some more room, in which their own nodes delete them.
+// evict deletes the oldest keys of the event class until the rest fit. Keys written by other nodes
+// may exceed the limit by an eighth, so that their own nodes delete them first.
 func (c *committer) evict(b *batch) {
 	e := &c.events
 	for e.bytes > e.limit && len(e.order) > 0 {

@@ -144,8 +144,8 @@ func TestVolatileKeysStayOffTheDisk(t *testing.T) {
 	}
 }
 
-// smallDisk returns the configuration of a store on a disk in memory, which has as
-// much room as the test says.
+// smallDisk returns the configuration of a store on an in-memory disk whose free space the test
+// controls.
 func smallDisk(t *testing.T) (cfg Config, room func(free uint64)) {
 	cfg = testConfig(t)
 	mem := vfs.NewMem()
@@ -221,7 +221,7 @@ func TestBallast(t *testing.T) {
 	}
 }
 
-// TestLogFails lets every write fail for good.
+// TestLogFails makes every disk write fail permanently.
 func TestLogFails(t *testing.T) {
 	cfg := testConfig(t)
 	fs := &watchedFS{FS: vfs.NewMem()}

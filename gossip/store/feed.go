@@ -10,54 +10,52 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// Start says where a follower goes on.
+// Start says where a follower continues.
 type Start struct {
-	Terms term.Line // of the history that it will have
-	From  int64     // up to which its own is the same
-	// Whole: what comes first is the present state of all keys that have changed after
-	// From, not each of their changes. Readers go from the state that the follower had
-	// to this one in one step.
+	Terms term.Line // the terms of the leader's history
+	From  int64 // the follower's history is the same up to this revision
+	// Whole means that a snapshot comes first: the current state of all keys that changed after
+	// From, instead of each change. The follower's readers switch to it atomically.
 	Whole bool
-	// Vector is what the replica includes that the history is of.
+	// Vector is the leader's version vector.
 	Vector crdt.Vector
 }
 
-// Segment is a part of a replica's history, or of its state, on its way to a follower.
+// Segment is a part of the leader's history or snapshot that is sent to a follower.
 type Segment struct {
-	Records  []*crdt.Record // in order of revision, with the leader's numbers
-	Revision int64          // up to which the follower is whole with these; 0 within a state
-	Vector   crdt.Vector    // what it includes then; nil where the sender had more to send
-	Floor    int64          // before which the past is compacted
+	Records  []*crdt.Record // in revision order, with the leader's revisions
+	Revision int64 // the follower is complete up to this revision; 0 within a snapshot
+	Vector   crdt.Vector // the version vector at Revision; nil if the leader has more to send
+	Floor    int64 // the history before this revision is compacted
 
-	// At the end of a state:
+	// Set only in the last segment of a snapshot:
 	Terms         term.Line
-	Forgotten     crdt.Vector // deletes that nobody remembers
-	LastForgotten int64       // the newest revision of one of them
+	Forgotten     crdt.Vector // deletes whose tombstones are gone
+	LastForgotten int64 // the newest revision of such a delete
 }
 
-// Feed sends this replica's history to one follower. Its methods belong to one
-// goroutine.
+// Feed sends this replica's history to one follower. It is not safe for concurrent use.
 type Feed struct {
 	store *Store
 	wake  chan struct{}
 	start Start
-	next  int64 // the follower has all up to it
-	floor int64 // that it has been told
+	next  int64 // the follower has all changes up to this revision
+	floor int64 // the last floor sent
 
-	state   *view // that is being sent as a whole
+	state   *view // the snapshot being sent, or nil
 	rest    []*version
 	release func()
 }
 
-// Feed returns what a replica at a position lacks of this one's history. The
-// replica must have nothing that this one does not include.
+// Feed returns a stream of the history that a follower at the given position lacks. This replica
+// must include all changes that the follower has.
 func (s *Store) Feed(from Position) (*Feed, error) {
 	v := s.fed.Load()
 	if v.shared.partial || len(v.shared.terms) == 0 {
-		return nil, fmt.Errorf("send history: this replica has none that is whole")
+		return nil, fmt.Errorf("send history: this replica has no complete history")
 	}
 	if !v.claims.includes(from.Vector) {
-		return nil, fmt.Errorf("send history: %w: this replica does not include all that the follower has", ErrDiverged)
+		return nil, fmt.Errorf("send history: %w: the follower has changes that this replica lacks", ErrDiverged)
 	}
 	f := &Feed{store: s, wake: make(chan struct{}, 1), start: Start{Terms: v.shared.terms, Vector: v.claims.vector()}, floor: v.floor}
 	fork, related := term.Fork(v.shared.terms, v.shared.last, from.Terms, from.Revision)
@@ -84,7 +82,7 @@ func (s *Store) Feed(from Position) (*Feed, error) {
 	return f, nil
 }
 
-// Start returns where the follower goes on.
+// Start returns where the follower continues.
 func (f *Feed) Start() Start { return f.start }
 
 // Close ends the feed.
@@ -96,7 +94,7 @@ func (f *Feed) Close() {
 	f.letGo()
 }
 
-// letGo allows to compact what was being sent.
+// unpin allows compaction of the snapshot's revision.
 func (f *Feed) letGo() {
 	if f.release != nil {
 		f.release()
@@ -104,8 +102,8 @@ func (f *Feed) letGo() {
 	}
 }
 
-// gather collects the newest versions of the keys that have changed after the start,
-// and of all that only memory holds.
+// beginSnapshot collects the newest version of each key that changed after the start, and of all
+// memory-only keys.
 func (f *Feed) gather(v *view) error {
 	if !f.store.pins.hold(v.rev) {
 		return fmt.Errorf("send history: %w", ErrCompacted)
@@ -122,9 +120,9 @@ func (f *Feed) gather(v *view) error {
 	return nil
 }
 
-// Next returns the next segment, waiting for one. It fails with [ErrCompacted] when
-// the follower has become too slow, and with [ErrDiverged] when this replica has
-// gone over to another term: begin another feed then.
+// Next waits for the next segment and returns it. It fails with [ErrCompacted] if the follower is
+// too slow, and with [ErrDiverged] if this replica has moved to another term. The caller must then
+// start a new feed.
 func (f *Feed) Next(ctx context.Context) (Segment, error) {
 	for {
 		if f.state != nil {

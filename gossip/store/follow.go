@@ -12,41 +12,40 @@ import (
 // Errors of a replica that is part of a term.
 var (
 	// ErrFollower: this replica copies its leader's history and takes no writes.
-	ErrFollower = errors.New("this replica follows a leader, which alone takes writes")
+	ErrFollower = errors.New("this replica is a follower; only the leader accepts writes")
 	// ErrUnknownOutcome: the leader changed before the write was confirmed. It may be
 	// in the history or not.
-	ErrUnknownOutcome = errors.New("the leader has changed: the write may have happened or not")
-	// ErrNoLeader: there is no leader just now, so nothing was done.
-	ErrNoLeader = errors.New("no member leads this part of the cluster just now")
-	// ErrIncomplete: the replica needs the whole state, not only what has changed since
-	// the histories parted.
-	ErrIncomplete = errors.New("what has changed is not enough")
-	// ErrDiverged: the history does not continue what this replica has.
-	ErrDiverged = errors.New("the history does not continue this replica's")
+	ErrUnknownOutcome = errors.New("the leader has changed: the write may or may not have been applied")
+	// ErrNoLeader: there is currently no leader, so nothing was done.
+	ErrNoLeader = errors.New("there is currently no leader")
+	// ErrIncomplete: the replica needs a full snapshot, not only the keys that changed since the
+	// histories diverged.
+	ErrIncomplete = errors.New("a full snapshot is needed")
+	// ErrDiverged: the history is not a continuation of this replica's.
+	ErrDiverged = errors.New("the histories have diverged")
 )
 
-// Lead opens a term that this node leads: from now on it takes writes and numbers them
-// after all revisions up to after. It returns the revision at which the term is opened, once
-// that is on disk.
+// Lead starts a term that this node leads. From now on the store accepts writes and gives them
+// revisions higher than after. It returns the term's first revision once that is on disk.
 func (s *Store) Lead(ctx context.Context, id term.ID, after int64) (int64, error) {
 	var first int64
 	err := s.submit(ctx, &request{durable: true, do: func(c *committer, b *batch) error {
 		if last := c.head.shared.terms.Last(); id.Compare(last) <= 0 {
-			return fmt.Errorf("lead term %s: %w: it has had term %s", id, ErrDiverged, last)
+			return fmt.Errorf("lead term %s: %w: this replica has already seen term %s", id, ErrDiverged, last)
 		}
 		c.lead(b, id, after)
 		first = c.head.rev
 		return nil
 	}})
-	if err != nil { // it may still be under way
+	if err != nil { // the request may still be running, so do not read first
 		return 0, err
 	}
 	return first, nil
 }
 
-// ensureTerm begins a term of this node's own where it is about to change what is part
-// of the shared history without leading, as a restore into a stopped node's directory
-// does. In the last term others may have done something else.
+// ensureTerm starts a new term when this node is about to change a shared history that it does not
+// lead, for example when a backup is restored into a stopped node's directory. Other members may
+// have continued the last term differently.
 func (c *committer) ensureTerm(b *batch) {
 	if c.leads || len(c.head.shared.terms) == 0 {
 		return
@@ -54,7 +53,7 @@ func (c *committer) ensureTerm(b *batch) {
 	id := c.store.Promised().After(c.node)
 	c.promise(b, id)
 	c.lead(b, id, 0)
-	b.term = term.ID{} // nobody has to confirm it
+	b.term = term.ID{} // needs no confirmation
 }
 
 func (c *committer) lead(b *batch, id term.ID, after int64) {
@@ -63,14 +62,14 @@ func (c *committer) lead(b *batch, id term.ID, after int64) {
 	if c.overlay != nil {
 		c.overlay.giveUp(c, b)
 	}
-	c.copies++ // the last one has ended
+	c.copies++ // invalidates the last Copy
 	c.rev = max(c.rev, crdt.Revision(after)).Next(c.now, c.node)
 	terms := h.shared.terms.UpTo(h.shared.last)
 	start := term.Start{ID: id, First: int64(c.rev), Previous: h.shared.last, Forgot: !h.shared.memory}
 	if start.Forgot {
 		h.boot = start.First
 	}
-	if b.reset { // a state that was taken over in part has no past
+	if b.reset { // a partly installed snapshot has no retained history
 		h.floor = start.First
 		c.must(c.disk(b).Set(floorKey, encodeNumber(h.floor), nil))
 	}
@@ -81,15 +80,14 @@ func (c *committer) lead(b *batch, id term.ID, after int64) {
 	b.term = id
 }
 
-// Copy adds to a replica what a leader did. It ends when another begins.
+// Copy appends a leader's history to this replica. It becomes invalid when the next Copy starts.
 type Copy struct {
 	store  *Store
 	number uint64
 }
 
-// Follow has this replica copy a leader's history, which goes on from where start
-// says. Its own writes are refused from now on. It fails with [ErrDiverged] when the
-// replica has changed since start was made.
+// Follow makes this replica copy a leader's history from start on. The store rejects local writes
+// from now on. Follow fails with [ErrDiverged] if the replica has changed since start was computed.
 func (s *Store) Follow(ctx context.Context, id term.ID, start Start) (*Copy, error) {
 	var number uint64
 	err := s.submit(ctx, &request{durable: true, do: func(c *committer, b *batch) error {
@@ -114,17 +112,17 @@ func (s *Store) Follow(ctx context.Context, id term.ID, start Start) (*Copy, err
 	return &Copy{store: s, number: number}, nil
 }
 
-// Append adds what comes next in the history. It returns once that is on disk.
-// Readers see it when it is confirmed.
+// Append adds the next segment of the history and returns once it is on disk. Readers see it when
+// it is confirmed.
 func (p *Copy) Append(ctx context.Context, seg Segment) error {
 	return p.store.submit(ctx, &request{durable: true, do: func(c *committer, b *batch) error {
 		if p.number != c.copies || !c.store.following.Load() {
-			return fmt.Errorf("append history: %w: another copy has begun", ErrDiverged) // one that was given up may still be queued
+			return fmt.Errorf("append history: %w: another copy has begun", ErrDiverged) // an abandoned Append may still be queued
 		}
 		if err := c.room(seg.Records); err != nil {
 			return err
 		}
-		if c.overlay == nil || c.overlay.before.Len() == 0 { // a table is only for revisions between which there are no others
+		if c.overlay == nil || c.overlay.before.Len() == 0 { // a table's revision range must contain no other records
 			c.beginBulk(b, seg.Records)
 		}
 		if c.overlay != nil {
@@ -134,7 +132,7 @@ func (p *Copy) Append(ctx context.Context, seg Segment) error {
 	}})
 }
 
-// room reports whether the disk takes the records.
+// checkSpaceFor returns an error if a record is durable and the disk is too full.
 func (c *committer) room(records []*crdt.Record) error {
 	for _, r := range records {
 		if classOf(r.Key).durable {
@@ -144,7 +142,7 @@ func (c *committer) room(records []*crdt.Record) error {
 	return nil
 }
 
-// replay appends changes with the numbers that the leader gave them.
+// replay appends changes with the revisions that the leader gave them.
 func (c *committer) replay(b *batch, seg Segment) error {
 	h := &c.head
 	last := h.rev
@@ -172,8 +170,8 @@ func (c *committer) replay(b *batch, seg Segment) error {
 	return nil
 }
 
-// saveTerms puts the terms of the history on disk once the replica has come to the
-// last of them. Before is how far it was.
+// saveTerms saves the history's terms once the replica reaches the last one. before is the
+// replica's previous revision.
 func (c *committer) saveTerms(b *batch, before int64) {
 	p := &c.head.shared
 	if first := p.terms[len(p.terms)-1].First; before < first && p.last >= first {
@@ -181,11 +179,10 @@ func (c *committer) saveTerms(b *batch, before int64) {
 	}
 }
 
-// replayOne appends a change as its leader made it. Alive is the version that exists
-// before it, nil for none.
+// replayOne appends one change of the leader. alive is the existing version, or nil.
 func (c *committer) replayOne(b *batch, came *crdt.Record, alive *version) {
 	cls := classOf(came.Key)
-	r := *came // the caller's records stay as they are
+	r := *came // do not modify the caller's records
 	c.rev = r.Mod
 	c.clock.High = max(c.clock.High, r.Latest())
 	if !r.Deleted && r.Lease != 0 {

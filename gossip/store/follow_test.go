@@ -27,7 +27,7 @@ type copier struct {
 	copy *Copy
 }
 
-// follow has to follow from, which leads term id.
+// follow makes the store to follow the store from, which leads term id.
 func follow(t *testing.T, from, to *Store, id term.ID) *copier {
 	t.Helper()
 	feed, err := from.Feed(to.Position())
@@ -41,7 +41,7 @@ func follow(t *testing.T, from, to *Store, id term.ID) *copier {
 	return &copier{t: t, from: from, to: to, id: id, feed: feed, copy: cp}
 }
 
-// pull copies all that there is, and shows it on both.
+// pull copies all available segments and confirms them on both stores.
 func (c *copier) pull() {
 	c.t.Helper()
 	for c.to.Position().Revision < c.from.Position().Revision {
@@ -94,7 +94,7 @@ func member(t *testing.T, number int) *Store {
 	return s
 }
 
-// content is every key as readers see it, with its numbers.
+// content returns all visible keys with their revisions.
 func content(t *testing.T, s *Store) map[string]KeyValue {
 	t.Helper()
 	res, err := s.Range(t.Context(), RangeRequest{Key: []byte{0}, End: []byte{0}})
@@ -108,7 +108,7 @@ func content(t *testing.T, s *Store) map[string]KeyValue {
 	return out
 }
 
-// same fails unless all stores show the same, to the number.
+// same fails unless all stores have the same visible keys and revisions.
 func same(t *testing.T, all ...*Store) {
 	t.Helper()
 	want := content(t, all[0])
@@ -194,8 +194,8 @@ func TestFollowerHasTheLeadersHistory(t *testing.T) {
 	}
 }
 
-// TestLeaderChanges: what only the old leader had is nowhere to be seen, and its
-// writer is told that the outcome is not known.
+// TestLeaderChanges: a write that only the old leader had never becomes visible, and its writer
+// gets ErrUnknownOutcome.
 func TestLeaderChanges(t *testing.T) {
 	a, b, c := member(t, 1), member(t, 2), member(t, 3)
 	one, two := term.ID{Number: 1, Leader: 1}, term.ID{Number: 2, Leader: 2}
@@ -240,8 +240,8 @@ func TestLeaderChanges(t *testing.T) {
 	same(t, a, b, c)
 }
 
-// TestOlderVersionRan: what a version that knows of no shared history wrote is no part of
-// it, so the replica takes the whole state over again.
+// TestOlderVersionRan: writes of a version without shared histories are not part of the shared
+// history, so the replica installs a full snapshot again.
 func TestOlderVersionRan(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS, cfg.BallastBytes, cfg.RunFile = vfs.NewMem(), 0, t.TempDir()+"/run"
@@ -266,8 +266,8 @@ func TestOlderVersionRan(t *testing.T) {
 	}
 }
 
-// TestStateTakenOverInPart: when the other replica is gone in the middle, this one goes on
-// with all that it had, also after a restart.
+// TestPartialSnapshot: if the leader disappears during a snapshot, the follower keeps all its
+// earlier changes, also after a restart.
 func TestStateTakenOverInPart(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		a := member(t, 1)
@@ -314,8 +314,8 @@ func TestStateTakenOverInPart(t *testing.T) {
 	}
 }
 
-// TestStateTakenOverTwice: the leader is gone in the middle, and the next one does not
-// send what is with it as it was before.
+// TestSnapshotFromTwoLeaders: the leader disappears during a snapshot, and the next leader does not
+// send the keys that it has unchanged.
 func TestStateTakenOverTwice(t *testing.T) {
 	a, c := member(t, 1), member(t, 3)
 	cfg := testConfig(t)
@@ -333,7 +333,7 @@ func TestStateTakenOverTwice(t *testing.T) {
 	stop()
 	b, _ = start(t, cfg)
 	b.Resign()
-	unanswered(t, a, "/registry/pods/k", "2") // which nobody else has, nor what follows
+	unanswered(t, a, "/registry/pods/k", "2") // no other replica has this write or the following ones
 	for _, key := range []string{"x", "y"} {
 		unanswered(t, a, "/registry/pods/"+key, strings.Repeat("x", FrameBytes))
 	}
@@ -390,8 +390,8 @@ func TestLeaseOutlivesLeaders(t *testing.T) {
 	}
 }
 
-// TestHistoryOfLowerRevisions: a replica takes over a history whose revisions are lower
-// than those that it had compacted of its own, and is read from at once.
+// TestHistoryOfLowerRevisions: a replica installs a snapshot whose revisions are below its own
+// compaction revision, and can be read at once.
 func TestHistoryOfLowerRevisions(t *testing.T) {
 	a := member(t, 1)
 	cfg := testConfig(t)
@@ -423,8 +423,8 @@ func TestHistoryOfLowerRevisions(t *testing.T) {
 	}
 }
 
-// TestCompactedBeforeTheFork: what a replica had before the histories parted is compacted
-// there, and the other has it unchanged. It needs the whole state then.
+// TestCompactedBeforeTheFork: a replica has compacted a version from before the histories diverged,
+// and the leader has that version unchanged. The replica then needs a full snapshot.
 func TestCompactedBeforeTheFork(t *testing.T) {
 	a := member(t, 1)
 	cfg := testConfig(t)

@@ -31,8 +31,8 @@ func (r *replica) forget(left int) {
 	})
 }
 
-// TestTombstones: deletes stay until all have them, or for a bounded time, also
-// through restarts.
+// TestTombstones: tombstones stay until all members have them, or for a limited time, also across
+// restarts.
 func TestTombstones(t *testing.T) {
 	var ahead atomic.Int64
 	a, b := pair(t, later(&ahead))
@@ -46,7 +46,7 @@ func TestTombstones(t *testing.T) {
 	b.pull(a)
 	a.s.SetStable(crdt.Vector{1: 1})
 	a.forget(2)
-	a.restart() // memory goes
+	a.restart() // loses the memory-only keys
 	a.forget(1)
 	for b.pull(a) {
 	}
@@ -55,15 +55,15 @@ func TestTombstones(t *testing.T) {
 	put(t, a.s, "/registry/pods/a", "x")
 	del(t, a.s, "/registry/pods/a")
 	a.forget(1)
-	ahead.Add(int64(a.cfg.TombstoneKeep + 2*a.cfg.RevisionReserve)) // which a crash skips
+	ahead.Add(int64(a.cfg.TombstoneKeep + 2*a.cfg.RevisionReserve)) // a crash skips the reserve
 	a.forget(0)
-	a.restart() // which may take back that they went, but not for good
+	a.restart() // the tombstones may come back, but only for a while
 	a.forget(0)
 }
 
-// apart returns three replicas, the last of which was cut off for so long that
-// the first two have forgotten what they deleted meanwhile. They settled with
-// /registry/x/0 to 9; then the first deleted 0 to 4, and the last wrote.
+// longPartition returns three replicas. The last was partitioned for so long that the first two
+// have forgotten their deletes from that time. All started with /registry/x/0 to 9. Then the first
+// deleted 0 to 4, and the last wrote.
 func apart(t *testing.T) *cluster {
 	var ahead atomic.Int64
 	c := newCluster(t, 1, 3, later(&ahead))
@@ -92,8 +92,8 @@ func apart(t *testing.T) *cluster {
 	return c
 }
 
-// TestForgottenIsInherited: a replica that got everything in one cut knows as
-// little of forgotten deletes as the one that sent it, and refuses the same.
+// TestForgottenIsInherited: a replica that was filled from a snapshot has the sender's forgotten
+// deletes and rejects the same peers.
 func TestForgottenIsInherited(t *testing.T) {
 	c := apart(t)
 	a, b, away := c.replicas[0], c.replicas[1], c.replicas[2]
@@ -114,8 +114,8 @@ func TestForgottenIsInherited(t *testing.T) {
 	}
 }
 
-// TestForgottenStaysDeleted: an update that was made apart from a delete that
-// is forgotten by now does not bring the object back, where it arrives.
+// TestForgottenStaysDeleted: an update that was concurrent with a now forgotten delete does not
+// bring the object back.
 func TestForgottenStaysDeleted(t *testing.T) {
 	c := apart(t)
 	a, away := c.replicas[0], c.replicas[2]
@@ -130,8 +130,8 @@ func TestForgottenStaysDeleted(t *testing.T) {
 	}
 }
 
-// TestMemoryComesBack: a restart forgets what only memory held; the peers still
-// have it, also what the restarted one wrote itself.
+// TestMemoryComesBack: a restart loses the memory-only keys. Peers send them again, including those
+// that the restarted replica wrote.
 func TestMemoryComesBack(t *testing.T) {
 	a, b := pair(t, nil)
 	put(t, a.s, "/registry/leases/x/a", "mine")
@@ -152,8 +152,8 @@ func TestMemoryComesBack(t *testing.T) {
 	}
 }
 
-// TestPowerLossWhileApplying takes the power away from a replica at random
-// moments while it applies. Its vector must never claim what it lost.
+// TestPowerLossWhileApplying simulates power losses at random moments of Apply. The version vector
+// must never cover a lost change.
 func TestPowerLossWhileApplying(t *testing.T) {
 	c := newCluster(t, 1, 2, func(cfg *Config) {
 		cfg.MemTableBytes = 64 << 10 // many flushes
@@ -208,7 +208,7 @@ func TestPowerLossWhileApplying(t *testing.T) {
 	<-done
 }
 
-// checkClaims makes sure that s has every key of from that it claims to have.
+// checkIncluded checks that s has every key of from that its version vector covers.
 func checkClaims(t *testing.T, i int, s, from *Store) {
 	t.Helper()
 	claims := s.Vector()
@@ -229,9 +229,9 @@ func checkClaims(t *testing.T, i int, s, from *Store) {
 	})
 }
 
-// TestForgottenIsOutOfHistory: a delete is not forgotten while the history, which
-// is trimmed in steps, still tells of it. A peer that goes on with that history
-// would pass over the delete and take itself to include it.
+// TestForgottenIsOutOfHistory: a tombstone is not removed while the retained history, which is
+// trimmed in steps, still has its entry. A peer that continued from that history would skip the
+// delete but add it to its version vector.
 func TestForgottenIsOutOfHistory(t *testing.T) {
 	var ahead atomic.Int64
 	a, b := pair(t, later(&ahead))

@@ -6,12 +6,12 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// forgottenKey names what is no change but a note at the end of a cut: which
-// deletes the sender has forgotten. The replica that takes the cut in knows as
-// little of them, and must refuse the same peers.
+// forgottenKey is the key of a marker record at the end of a tail's snapshot. It is not a change:
+// it lists the sender's forgotten deletes, whose tombstones are gone. The receiver gets no
+// tombstones for them either, so it must reject the same peers as the sender.
 const forgottenKey = "/moot/local/forgotten"
 
-// forgottenNote returns the note of what v has forgotten.
+// forgottenMarker returns the marker record for v's forgotten deletes.
 func forgottenNote(v *view) *crdt.Record {
 	return &crdt.Record{
 		Key:   []byte(forgottenKey),
@@ -21,13 +21,13 @@ func forgottenNote(v *view) *crdt.Record {
 	}
 }
 
-// takeNote takes over what a peer has forgotten. When this replica has not seen it
-// either, its history tells of what was there before and not that it is gone: no
-// peer may go on with that.
+// applyForgottenMarker adds a peer's forgotten deletes to this replica's. If this replica has not
+// seen them, its history contains the deleted keys but not the deletes. It then compacts the
+// history so that no peer continues from it.
 func (c *committer) takeNote(b *batch, note *crdt.Record) error {
 	v, err := crdt.DecodeVector(note.Value)
 	if err != nil {
-		return fmt.Errorf("apply note: %w: %w", ErrRejected, err)
+		return fmt.Errorf("apply forgotten deletes: %w: %w", ErrRejected, err)
 	}
 	if v = lasting(v); c.head.forgotten.Includes(v) {
 		return nil
@@ -50,11 +50,9 @@ func (c *committer) takeNote(b *batch, note *crdt.Record) error {
 	return nil
 }
 
-// Remembered returns the changes of key that this replica knows of when the key
-// holds nothing, and nil when it holds something or nothing is known. Replicas
-// that know of the same deletes return the same. A delete is remembered for as
-// long as its revision has not been compacted, and longer while a peer may not
-// have it.
+// Remembered returns the version vector of a deleted key's tombstone. It returns nil if the key
+// exists or is unknown. Replicas that know the same deletes return the same vector. A tombstone
+// stays until its revision is compacted, and longer while a peer may lack it.
 func (s *Store) Remembered(key []byte) crdt.Vector {
 	it, ok := s.view.Load().items.Get(&item{key: key})
 	if !ok {
@@ -66,7 +64,7 @@ func (s *Store) Remembered(key []byte) crdt.Vector {
 	}
 	r, err := s.record(last)
 	if err != nil {
-		return nil // forgotten meanwhile, or damaged, which a write of the key will tell
+		return nil // removed meanwhile, or damaged, which the next write of the key reports
 	}
 	return r.Seen()
 }

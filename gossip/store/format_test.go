@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// TestOpenFormat2 opens a directory of the first release, as a power cut left it, and
-// finds all that was in it: objects that several nodes wrote, what merges did not
-// keep, a delete, leases. A replica that is filled from it has the same.
+// TestOpenFormat2 opens a directory of the first release as a power loss left it, and finds all its
+// content: objects from several nodes, conflicts, a delete and leases. A replica that is filled
+// from it has the same content.
 func TestOpenFormat2(t *testing.T) {
 	var want struct {
 		Made     time.Time

@@ -281,8 +281,8 @@ func TestRandomHistories(t *testing.T) {
 	}
 }
 
-// TestPinsAreBounded: a read that does not end holds up neither the bound on
-// entries nor those on bytes for ever.
+// TestPinsAreBounded: a read that never ends cannot block the history's entry and byte limits
+// forever.
 func TestPinsAreBounded(t *testing.T) {
 	for what, change := range map[string]struct {
 		set func(*Config)

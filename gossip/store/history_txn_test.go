@@ -52,7 +52,7 @@ func (h *history) ops() []Op {
 	return ops
 }
 
-// refusal returns the error that a branch must meet, nil for none.
+// refusal returns the error that a branch must fail with, or nil.
 func (h *history) refusal(ops []Op) error {
 	for i, a := range ops {
 		for j, b := range ops {
@@ -167,8 +167,7 @@ func (h *history) checkResult(op Op, got, want OpResult, first int) {
 	}
 }
 
-// learn takes the revisions of the changes from the first on from a watch, and
-// checks its events.
+// learn reads the revisions of the changes from first on from a watch, and checks its events.
 func (h *history) learn(first int, rev int64) {
 	h.t.Helper()
 	for i := first; i < len(h.m.changes); {
@@ -196,7 +195,7 @@ func (h *history) checkEvent(e Event, c modelChange) {
 	if (e.Type == EventDelete) != c.deleted || !reflect.DeepEqual(e.KV, c.kv) {
 		h.t.Fatalf("event %+v, want %+v", e, c)
 	}
-	// What was before may be compacted away together with the start.
+	// The previous value may have been compacted together with the start revision.
 	if !reflect.DeepEqual(e.Prev, c.prev) && (e.Prev != nil || c.prev.ModRevision >= h.m.floor) {
 		h.t.Fatalf("event %+v has previous %+v, want %+v", e, e.Prev, c.prev)
 	}

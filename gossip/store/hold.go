@@ -2,24 +2,24 @@ package store
 
 import "sync"
 
-// holds are the callers whose writes are durable and visible but not answered
-// yet, since peers should have them first.
+// delayedReplies tracks writes that are durable and visible but not answered yet, because peers
+// should receive them first. See Config.Hold.
 type holds struct {
 	mu     sync.Mutex
 	held   map[*held]struct{}
 	closed bool
 }
 
-// held is the callers of one batch.
+// delayedBatch holds the waiting requests of one batch.
 type held struct {
 	holds *holds
 	reqs  []*request
 }
 
-// settle answers the callers of a batch that is visible, but leaves those whose
-// changes peers should have to Config.Hold.
+// reply answers the requests of a visible batch. Requests whose changes should reach peers first
+// are passed to Config.Hold.
 func (s *Store) settle(b *batch) {
-	if s.cfg.Hold == nil || len(b.view.shared.terms) > 0 { // there, others had them before they were seen
+	if s.cfg.Hold == nil || len(b.view.shared.terms) > 0 { // in a term, a peer had the changes before they became visible
 		b.answer(nil)
 		return
 	}
@@ -50,7 +50,7 @@ func (hs *holds) add(h *held) bool {
 	return true
 }
 
-// release answers the callers, once.
+// release answers the requests. Later calls do nothing.
 func (h *held) release() {
 	h.holds.mu.Lock()
 	defer h.holds.mu.Unlock()
@@ -66,7 +66,7 @@ func (h *held) answer() {
 	}
 }
 
-// releaseAll answers everyone, also those to come.
+// releaseAll answers all waiting requests, and future ones immediately.
 func (hs *holds) releaseAll() {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()

@@ -14,35 +14,35 @@ import (
 	"github.com/mootkube/moot/gossip/store/disk"
 )
 
-// Leases are renewed every few seconds, which no disk should see, but who holds
-// one must outlive the daemons: another would take the lock otherwise while its
-// holder goes on. So a change of a Lease that is more than a renewal is put on
-// disk as well: the record, under its key, in place of the one before. A start
-// finds there what this replica once held, and peers that know more tell.
+// Kubernetes Leases are renewed every few seconds, and renewals should not reach the disk. But the
+// holder of a Lease must survive a restart of all daemons; otherwise another client could take the
+// lock while the holder still runs. So every change of a Lease other than a renewal is also written
+// to disk, replacing the key's previous record. A start loads these records, and peers send
+// anything newer.
 //
-// A delete takes its place there, too, until its tombstone goes. A replica that was
-// down for so long that peers may have forgotten a delete forgets its Leases.
+// A delete is stored in the same way until its tombstone is removed. A replica that was down for so
+// long that peers may have forgotten a delete discards its Leases.
 //
-// What a start finds has dots of an origin that ended with the start before. Peers
-// that ran on claim it, and tell what else it did. When all were down, nobody can
-// claim it any more, as nobody has all that it did: its changes are orphans. No
-// vector tells of them, so they are in none that a peer is held to.
+// The loaded records have dots of a memory-only origin that ended with the previous run. Peers that
+// kept running have that origin in their version vectors and send its other changes. If all members
+// were down, nobody has all changes of that origin, so no version vector can cover it. Its changes
+// are then orphans. They are left out of the vectors that a peer must include.
 
 func holderKey(key []byte) []byte { return append([]byte{holderPrefix}, key...) }
 
-// keepHolder puts a change of a Lease on disk unless it only renews the version
-// before it, nil for none, and reports whether it did.
+// persistHolder writes a change of a Lease to disk unless it only renews the previous version
+// (before, which may be nil). It reports whether it wrote the change.
 func (c *committer) keepHolder(b *batch, r *crdt.Record, before *version) bool {
 	key := string(r.Key)
 	_, kept := c.holders[key]
 	says := holding(r.Value)
 	isLease := r.Lease == 0 && says != nil
 	if !kept && !isLease || kept && isLease && before != nil && reflect.DeepEqual(holding(before.rec.Value), says) {
-		return false // nothing to keep, or a renewal
+		return false // not a Lease, or only a renewal
 	}
 	if !isLease && !r.Deleted || c.space() != nil {
-		// Without room the lock counts for more than its copy, and none is better than
-		// one of before. The next renewal tries again.
+		// On a full disk the lock matters more than its copy, and no copy is better than a stale
+		// one. The next renewal tries again.
 		if kept {
 			c.must(c.disk(b).Delete(holderKey(r.Key), nil))
 			delete(c.holders, key)
@@ -61,8 +61,8 @@ type leaseObject struct {
 	Spec     map[string]any `json:"spec"`
 }
 
-// holding returns what a Lease says apart from when it was renewed, nil for a
-// value that is no Lease in JSON.
+// leaseWithoutRenewal decodes a Lease and drops the fields that a renewal changes. It returns nil
+// if the value is not a Lease in JSON.
 func holding(value []byte) *leaseObject {
 	var l leaseObject
 	if err := json.Unmarshal(value, &l); err != nil || l.Kind != "Lease" {
@@ -73,7 +73,7 @@ func holding(value []byte) *leaseObject {
 	return &l
 }
 
-// dropHolders takes the records of keys that are gone off the disk.
+// dropHolders deletes the Lease records of removed keys from disk.
 func (c *committer) dropHolders(keys [][]byte) {
 	var b *pebble.Batch
 	for _, key := range keys {
@@ -89,14 +89,14 @@ func (c *committer) dropHolders(keys [][]byte) {
 	if b == nil {
 		return
 	}
-	// It does not wait for the disk: what stays are tombstones.
+	// No sync is needed: a crash only leaves tombstones behind.
 	if err := errors.Join(b.Commit(pebble.NoSync), b.Close()); err != nil {
-		c.store.cfg.Log.Warn("deleted leases stay on disk", "err", disk.OneLine(err.Error()))
+		c.store.cfg.Log.Warn("cannot remove deleted Leases from disk", "err", disk.OneLine(err.Error()))
 	}
 }
 
-// readHolders reads what is on disk of Leases. One that cannot be read is left out:
-// its holder renews it, or another takes it.
+// readHolders reads the Lease records from disk. It skips unreadable ones: the holder renews the
+// Lease, or another client takes it.
 func (s *Store) readHolders() (records []*crdt.Record, err error) {
 	iter, err := s.db.NewIter(&pebble.IterOptions{LowerBound: []byte{holderPrefix}, UpperBound: []byte{holderPrefix + 1}})
 	if err != nil {
@@ -106,10 +106,10 @@ func (s *Store) readHolders() (records []*crdt.Record, err error) {
 	for ok := iter.First(); ok; ok = iter.Next() {
 		r, err := crdt.DecodeRecord(bytes.Clone(iter.Value()))
 		if err == nil && (!bytes.Equal(iter.Key()[1:], r.Key) || !classOf(r.Key).holders) {
-			err = fmt.Errorf("it is of %q", r.Key)
+			err = fmt.Errorf("it contains the key %q", r.Key)
 		}
 		if err != nil {
-			s.cfg.Log.Warn("a lease on disk cannot be read", "key", string(iter.Key()[1:]), "err", err)
+			s.cfg.Log.Warn("cannot read a Lease from disk", "key", string(iter.Key()[1:]), "err", err)
 			continue
 		}
 		records = append(records, r)
@@ -117,13 +117,12 @@ func (s *Store) readHolders() (records []*crdt.Record, err error) {
 	return records, iter.Error()
 }
 
-// recoverHolders gives what the disk has of Leases a place in the history of this
-// start, in which they are in memory only; b takes what must not come back off the
-// disk.
+// recoverHolders adds the Lease records from disk to this run's history as memory-only changes.
+// Records that are too old to come back are deleted through b.
 func (c *committer) recoverHolders(b *pebble.Batch, records []*crdt.Record, now time.Time) {
 	keep := c.store.cfg.TombstoneKeep
 	if last := c.reserved.ranUntil(c.store.cfg.RevisionReserve); len(records) > 0 && now.Sub(last) >= keep {
-		c.store.cfg.Log.Warn("leases of long ago are forgotten", "leases", len(records), "last run", last)
+		c.store.cfg.Log.Warn("discarding stored Leases after a long downtime", "leases", len(records), "last run", last)
 		c.must(b.DeleteRange([]byte{holderPrefix}, []byte{holderPrefix + 1}, nil))
 		return
 	}
@@ -149,7 +148,8 @@ func (c *committer) recoverHolders(b *pebble.Batch, records []*crdt.Record, now 
 	}
 }
 
-// noteOrphans notes which origins of a record from disk ended with the start before.
+// noteOrphans registers the memory-only origins of a record from disk. They ended with the previous
+// run.
 func (c *committer) noteOrphans(r *crdt.Record) {
 	for o := range r.Seen() {
 		if isVolatile(o) {
@@ -158,8 +158,8 @@ func (c *committer) noteOrphans(r *crdt.Record) {
 	}
 }
 
-// leaveDot notes that history tells of a change no more, unless it is an orphan: of
-// these it notes how far that goes, for when a peer is met that claims them.
+// markDotCompacted adds d to the vector of compacted changes. For an orphan it only records the
+// sequence number, in case a peer's version vector covers it later.
 func (c *committer) leaveDot(past crdt.Vector, d crdt.Dot) {
 	seq, orphan := c.orphans[d.Origin]
 	if !orphan || c.head.claims.covers(d) {
@@ -169,7 +169,8 @@ func (c *committer) leaveDot(past crdt.Vector, d crdt.Dot) {
 	c.orphans[d.Origin] = max(seq, d.Seq)
 }
 
-// adoptOrphans has the past take over what is claimed now.
+// adoptOrphans moves orphans that the version vector now covers into the vector of compacted
+// changes.
 func (c *committer) adoptOrphans(news []crdt.Dot) {
 	var past crdt.Vector
 	for _, d := range news {
@@ -191,8 +192,8 @@ func (c *committer) adoptOrphans(news []crdt.Dot) {
 	}
 }
 
-// orphans returns the Leases that a peer cannot know of by the history, which tells
-// of them no more, nor by a vector.
+// orphans returns the Leases that have left the retained history and that the version vector may
+// not cover. A peer has no other way to learn of them.
 func (v *view) orphans() (all []*version) {
 	var from int64
 	if len(v.history) > 0 {

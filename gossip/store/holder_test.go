@@ -35,8 +35,8 @@ func onDisk(t *testing.T, cfg Config) int {
 	return len(records)
 }
 
-// TestHolderOutlivesTheDaemon: who holds a Lease is there after a restart, though
-// renewals never touch the disk.
+// TestHolderOutlivesTheDaemon: a Lease's holder survives a restart, although renewals never reach
+// the disk.
 func TestHolderOutlivesTheDaemon(t *testing.T) {
 	cfg := testConfig(t)
 	fs := &watchedFS{FS: vfs.NewMem()}
@@ -87,8 +87,8 @@ func TestHolderOutlivesTheDaemon(t *testing.T) {
 	}
 }
 
-// TestDeletedLeaseStaysDeleted: of two replicas that start anew one still has a
-// Lease that the other deleted. The disk has the tombstone for as long as memory.
+// TestDeletedLeaseStaysDeleted: two replicas restart, and one still has a Lease that the other
+// deleted. The tombstone stays on disk for as long as in memory.
 func TestDeletedLeaseStaysDeleted(t *testing.T) {
 	var ahead atomic.Int64
 	a, b := pair(t, later(&ahead))
@@ -109,7 +109,7 @@ func TestDeletedLeaseStaysDeleted(t *testing.T) {
 			t.Errorf("replica %d: %s", r.id, got)
 		}
 	}
-	ahead.Add(int64(a.cfg.TombstoneKeep + 2*a.cfg.RevisionReserve)) // which a crash skips
+	ahead.Add(int64(a.cfg.TombstoneKeep + 2*a.cfg.RevisionReserve)) // a crash skips the reserve
 	for _, r := range a.replicas {
 		r.forget(0)
 		r.watch.Close()
@@ -120,8 +120,8 @@ func TestDeletedLeaseStaysDeleted(t *testing.T) {
 	}
 }
 
-// TestTailsGoOnAfterAllWereDown: what comes over a link that breaks again and again
-// counts, also when the history has left Leases that no vector tells of.
+// TestTailsResumeAfterAllWereDown: a tail over a link that keeps breaking makes progress, even if
+// orphaned Leases have left the retained history.
 func TestTailsGoOnAfterAllWereDown(t *testing.T) {
 	a, b := pair(t, nil)
 	put(t, a.s, lockKey, lockOf("one", 0))
@@ -147,8 +147,8 @@ func TestTailsGoOnAfterAllWereDown(t *testing.T) {
 	}
 }
 
-// TestOrphanIsToldOf: a peer that knows all that vectors tell of gets a Lease that
-// the history has left while no vector told of it, whether one does by now or not.
+// TestOrphanIsSent: a peer that is up to date by its version vector still gets a Lease that left
+// the retained history as an orphan, whether or not a vector covers it by now.
 func TestOrphanIsToldOf(t *testing.T) {
 	for what, all := range map[string]bool{"all were down": true, "one was down": false} {
 		t.Run(what, func(t *testing.T) {
@@ -180,8 +180,8 @@ func TestOrphanIsToldOf(t *testing.T) {
 	}
 }
 
-// TestRecoveredTombstones go in time, however often the store starts, and hold up no
-// others.
+// TestRecoveredTombstones: tombstones recovered from disk expire on time however often the store
+// restarts, and do not block others.
 func TestRecoveredTombstones(t *testing.T) {
 	var ahead atomic.Int64
 	a, _ := pair(t, later(&ahead))
@@ -205,8 +205,8 @@ func TestRecoveredTombstones(t *testing.T) {
 	}
 }
 
-// TestLeasesOfLongAgo: what was deleted meanwhile may be forgotten, so a replica
-// that was down for that long takes none of its Leases up.
+// TestLeasesAfterLongDowntime: deletes may have been forgotten meanwhile, so a replica that was
+// down for that long discards its Leases.
 func TestLeasesOfLongAgo(t *testing.T) {
 	for what, kept := range map[time.Duration]bool{20 * time.Hour: true, 26 * time.Hour: false} {
 		var ahead atomic.Int64
@@ -229,8 +229,8 @@ func TestLeasesOfLongAgo(t *testing.T) {
 	}
 }
 
-// TestHolderOnAFullDisk: a lock is taken without room for it, and is on disk with
-// the first renewal that finds some.
+// TestHolderOnAFullDisk: a lock can be taken on a full disk. The first renewal that finds free
+// space writes it.
 func TestHolderOnAFullDisk(t *testing.T) {
 	cfg, room := smallDisk(t)
 	s, stop := start(t, cfg)
@@ -248,8 +248,8 @@ func TestHolderOnAFullDisk(t *testing.T) {
 	}
 }
 
-// TestDeletedOnAFullDisk: there is no room for a tombstone, and none for what it
-// stands for either.
+// TestDeletedOnAFullDisk: if there is no space for a tombstone, the deleted Lease is removed from
+// disk too.
 func TestDeletedOnAFullDisk(t *testing.T) {
 	cfg, room := smallDisk(t)
 	s, stop := start(t, cfg)
@@ -264,8 +264,8 @@ func TestDeletedOnAFullDisk(t *testing.T) {
 	}
 }
 
-// TestOtherLifeOnAFullDisk: a change that brings another Lease in place of one is a
-// delete and a put. With room for one of them only, neither is on disk.
+// TestReplacedLeaseOnAFullDisk: replacing a Lease with another is a delete and a put. If there is
+// space for only one of them, neither is on disk.
 func TestOtherLifeOnAFullDisk(t *testing.T) {
 	a, b := pair(t, nil)
 	room := func(n uint64) { b.fs.TestingSetDiskUsage(vfs.DiskUsage{AvailBytes: n, TotalBytes: 1 << 40}) }
@@ -292,7 +292,7 @@ func TestOtherLifeOnAFullDisk(t *testing.T) {
 	a.check()
 }
 
-// TestUIDTooLong: what no object of Kubernetes has is kept as it is.
+// TestUIDTooLong: a value whose UID is too long for a Kubernetes object is stored unchanged.
 func TestUIDTooLong(t *testing.T) {
 	for _, key := range []string{"/registry/configmaps/x", lockKey} {
 		cfg := testConfig(t)
@@ -307,8 +307,8 @@ func TestUIDTooLong(t *testing.T) {
 	}
 }
 
-// TestHolderWaitsForAPeer: that a lock is taken is acknowledged as other writes
-// are, a renewal at once.
+// TestHolderWaitsForAPeer: taking a lock waits for a peer like other writes. A renewal is
+// acknowledged at once.
 func TestHolderWaitsForAPeer(t *testing.T) {
 	cfg := testConfig(t)
 	var held atomic.Int64

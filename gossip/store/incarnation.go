@@ -23,22 +23,21 @@ import (
 	"github.com/mootkube/moot/gossip/store/disk"
 )
 
-// The file ORIGIN holds the incarnation of the directory, and a fingerprint of
-// where it was drawn. A copy of the directory elsewhere, or one put back from a
-// backup, has another fingerprint and becomes an incarnation of its own: two
-// replicas that issue the same dots would take each other's changes for theirs.
+// The file ORIGIN holds the directory's origin and a fingerprint of where it was created. A copy of
+// the directory, or one restored from a backup, has a different fingerprint and gets a new origin.
+// Otherwise two replicas would issue the same dots and mistake each other's changes for their own.
 //
-// A disk that was put back as a whole, to a snapshot of a virtual machine, or a copy
-// that was put back in place, shows no such thing. Its changes would have the dots of
-// those that it has lost and that others may have. So when the log and the run file
-// differ (Config.RunFile), as after each boot, the first change is of a new
-// incarnation, too, unless the others were asked before. Where an incarnation begins
-// while the store runs, the log has it, in one batch with its first change.
+// The fingerprint stays the same if the whole disk is restored, as with a snapshot of a virtual
+// machine, or if the files are overwritten in place. New changes would then reuse the dots of lost
+// changes that peers may have. So if the run IDs in the log and in Config.RunFile differ, as they
+// do after every reboot, the first local change also gets a new origin, unless the peers were asked
+// first ([Store.Trust]). An origin that starts while the store runs is saved in the log, in the
+// same batch as its first change.
 
 func originPath(fs vfs.FS, dir string) string { return fs.PathJoin(dir, "ORIGIN") }
 
-// openOrigin reads the incarnation in the file, or draws one at the first start
-// and when the directory is a copy.
+// openOrigin reads the origin from the file. It creates a new one on the first start and when the
+// directory is a copy.
 func openOrigin(cfg Config) (origin crdt.Origin, drawn bool, err error) {
 	path := originPath(cfg.FS, cfg.Dir)
 	f, err := cfg.FS.Open(path)
@@ -59,19 +58,19 @@ func openOrigin(cfg Config) (origin crdt.Origin, drawn bool, err error) {
 		n, err = strconv.ParseUint(fields[0], 16, 64)
 	}
 	if err != nil || n == 0 || isVolatile(crdt.Origin(n)) {
-		return 0, false, fmt.Errorf("read origin %s: %w: it holds no origin: restore it from a backup, or remove the file to begin a new incarnation",
+		return 0, false, fmt.Errorf("read origin %s: %w: it holds no origin: restore it from a backup, or remove the file to get a new origin",
 			path, ErrDamaged)
 	}
 	here := fingerprint(cfg, path)
 	if len(fields) == 2 && here != "" && fields[1] != here {
-		cfg.Log.Warn("directory is a copy or was moved, a new incarnation begins", "dir", cfg.Dir, "old", crdt.Origin(n))
+		cfg.Log.Warn("directory was copied or moved; continuing with a new origin", "dir", cfg.Dir, "old", crdt.Origin(n))
 		origin, err = newOriginFile(cfg)
 		return origin, true, err
 	}
 	return crdt.Origin(n), false, nil
 }
 
-// newOriginFile begins a new incarnation.
+// newOriginFile creates a new origin and writes it to the file.
 func newOriginFile(cfg Config) (crdt.Origin, error) {
 	origin, path := drawOrigin(), originPath(cfg.FS, cfg.Dir)
 	err := disk.WriteFile(cfg.FS, cfg.Dir, path, func(tmp string) string {
@@ -83,7 +82,7 @@ func newOriginFile(cfg Config) (crdt.Origin, error) {
 	return origin, nil
 }
 
-// drawOrigin returns a random origin of changes on disk.
+// randomOrigin returns a random origin for durable changes.
 func drawOrigin() crdt.Origin {
 	for {
 		var b [8]byte
@@ -94,16 +93,16 @@ func drawOrigin() crdt.Origin {
 	}
 }
 
-// drawVolatile returns a random origin of changes kept in memory.
+// randomVolatileOrigin returns a random origin for memory-only changes.
 func drawVolatile() crdt.Origin { return drawOrigin() | volatileOrigin }
 
-// machineFiles identify the machine: the first its installation, the second the
-// hardware or the virtual machine, which a cloned disk does not take along.
+// machineFiles identify the machine. The first identifies the installation. The second identifies
+// the hardware or virtual machine, and is not cloned with the disk.
 var machineFiles = [...]string{"/etc/machine-id", "/sys/class/dmi/id/product_uuid"}
 
-// fingerprint returns what a copy of the directory does not share, empty when
-// nothing is known: Config.Fingerprint, or the machine and the inodes of the
-// directory and the origin file.
+// fingerprint returns a hash that differs for a copy of the directory, or "" if it is unknown. It
+// hashes Config.Fingerprint, or else the machine's identity and the inodes of the directory and the
+// origin file.
 func fingerprint(cfg Config, path string) string {
 	h := sha256.New()
 	if cfg.Fingerprint != "" {
@@ -116,7 +115,7 @@ func fingerprint(cfg Config, path string) string {
 	for _, name := range machineFiles {
 		b, err := os.ReadFile(name)
 		if err != nil {
-			b = nil // then it tells nothing
+			b = nil // use an empty value
 		}
 		fmt.Fprintf(h, "%s %q\n", name, b)
 	}
@@ -132,8 +131,8 @@ func fingerprint(cfg Config, path string) string {
 	return hex.EncodeToString(h.Sum(nil)[:16])
 }
 
-// inDoubt reports whether the disk may be an older one than its incarnation has
-// had. Drawn says that the incarnation is new.
+// mayBeRestored reports whether the disk may have been rolled back since its origin last wrote to
+// it. newOrigin says that the origin was just created.
 func (s *Store) inDoubt(drawn bool) (bool, error) {
 	if drawn || s.cfg.RunFile == "" {
 		return false, nil
@@ -146,10 +145,10 @@ func (s *Store) inDoubt(drawn bool) (bool, error) {
 	return err != nil || !strings.HasPrefix(string(run), bootID()) || !bytes.Equal(run, logged), nil
 }
 
-// vouch makes the log, with b, and the run file the same. Whichever comes first, a
-// crash between leaves them different, and so the next start in doubt. It is done at
-// the end of a doubt, and at each start and stop without one, so that a copy of the
-// directory from before does not fit.
+// writeRunID writes a new random ID to the run file and, through b, to the log. After a crash
+// between the two writes they differ, and the next start assumes a restored disk. It is called when
+// maybeRestored is cleared, and at each start and stop while it is clear, so that an older copy of
+// the directory does not match.
 func (c *committer) vouch(b *pebble.Batch) {
 	path := c.store.cfg.RunFile
 	if path == "" {
@@ -159,12 +158,12 @@ func (c *committer) vouch(b *pebble.Batch) {
 	c.must(b.Set(runKey, run, nil))
 	c.must(b.Set(sharedRunKey, run, nil))
 	if err := os.WriteFile(path, run, 0o600); err != nil {
-		c.store.cfg.Log.Warn("run file is not written, so the next start is in doubt of the disk", "err", errors.Join(err, os.Remove(path)))
+		c.store.cfg.Log.Warn("cannot write run file; the next start will assume that the disk was restored", "err", errors.Join(err, os.Remove(path)))
 	}
 }
 
-// Trust says that this replica includes all that its incarnation has ever written,
-// as far as anybody can know, and ends the doubt; see Config.RunFile.
+// Trust declares that this replica has all changes of its origin, as far as the peers know. The
+// store then keeps its origin; see Config.RunFile.
 func (s *Store) Trust(ctx context.Context) error {
 	return s.submit(ctx, &request{do: func(c *committer, b *batch) error {
 		if c.doubt {
@@ -175,7 +174,7 @@ func (s *Store) Trust(ctx context.Context) error {
 	}})
 }
 
-// renew begins a new incarnation of everything while the store runs.
+// renewOrigins switches to new durable and memory-only origins while the store runs.
 func (c *committer) renew(b *batch) {
 	c.renewDurable(b)
 	cl := &c.head.claims
@@ -184,8 +183,8 @@ func (c *committer) renew(b *batch) {
 	cl.memory, cl.others = crdt.Dot{Origin: drawVolatile()}, others
 }
 
-// renewDurable begins a new incarnation of what goes to disk, which nobody doubts.
-// What the old one wrote is claimed up to the last that is known of it.
+// renewDurableOrigin switches to a new durable origin, which cannot have lost changes. The version
+// vector keeps the old origin up to its last known change.
 func (c *committer) renewDurable(b *batch) {
 	cl := &c.head.claims
 	others := cl.others.Clone()
@@ -196,14 +195,13 @@ func (c *committer) renewDurable(b *batch) {
 	c.vouch(c.disk(b))
 }
 
-// encodeOrigin returns the incarnation that followed the one in the file.
+// encodeOrigin encodes the current origin together with base, the one in the file.
 func encodeOrigin(base, origin crdt.Origin) []byte {
 	b := protowire.AppendFixed64(make([]byte, 0, 16), uint64(base))
 	return protowire.AppendFixed64(b, uint64(origin))
 }
 
-// readOrigin returns the incarnation that the log says followed the one in the
-// file, or that one.
+// readOrigin returns the origin that replaced base according to the log, or else base.
 func readOrigin(db *pebble.DB, base crdt.Origin) (crdt.Origin, error) {
 	b, err := getBytes(db, originKey)
 	if err != nil || b == nil {
@@ -213,7 +211,7 @@ func readOrigin(db *pebble.DB, base crdt.Origin) (crdt.Origin, error) {
 		return 0, fmt.Errorf("decode origin: %d bytes, want 16", len(b))
 	}
 	if crdt.Origin(binary.LittleEndian.Uint64(b)) != base {
-		return base, nil // the file is of a copy, or of a backup
+		return base, nil // the file is new: the directory was copied or restored
 	}
 	return crdt.Origin(binary.LittleEndian.Uint64(b[8:])), nil
 }

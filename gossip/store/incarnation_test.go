@@ -59,8 +59,8 @@ func TestIncarnation(t *testing.T) {
 	}
 }
 
-// TestRolledBack: a peer that knows more of this node's changes than the node
-// itself shows that its data is an older copy. It goes on under another name.
+// TestRolledBack: a peer that has more of this node's changes than the node itself reveals that its
+// data is an older copy. The node continues with a new origin.
 func TestRolledBack(t *testing.T) {
 	a, b := pair(t, nil)
 	own := a.s.Origin()
@@ -86,9 +86,9 @@ func TestRolledBack(t *testing.T) {
 	b.check()
 }
 
-// TestPutBack: the disk of a machine is put back to what it was, which shows
-// nowhere on it, and the machine writes before it hears of anybody. The others have
-// what it lost and take what it writes now for something else.
+// TestRestoredDisk: a machine's disk is restored to an earlier state without a trace, and the
+// machine writes before it reaches a peer. The peers have its lost changes and must not mistake the
+// new ones for them.
 func TestPutBack(t *testing.T) {
 	for name, lost := range map[string]int{"with dots to spare": 20, "with dots used again": sequenceReserve + 2000} {
 		for _, written := range []int{1, 3, sequenceReserve} {
@@ -133,8 +133,8 @@ func TestPutBack(t *testing.T) {
 	}
 }
 
-// TestCopiedBackInPlace: a copy of the directory is put back over it while the machine
-// runs, so that the files are the same ones.
+// TestCopiedBackInPlace: an older copy overwrites the directory without a reboot, so the inodes
+// stay the same.
 func TestCopiedBackInPlace(t *testing.T) {
 	cfg := testConfig(t)
 	withRunFile(t)(&cfg)
@@ -169,13 +169,13 @@ func TestCopiedBackInPlace(t *testing.T) {
 	}
 }
 
-// withRunFile gives each store a file of its run.
+// withRunFile gives each store a run file.
 func withRunFile(t *testing.T) func(*Config) {
 	return func(cfg *Config) { cfg.RunFile = filepath.Join(t.TempDir(), "run") }
 }
 
-// reopen stops the store, unless that has happened, and opens it, after a boot of the
-// machine or not. Nobody is connected with it.
+// reopen stops the store if it runs and opens it again, optionally after a reboot. It has no
+// connections afterwards.
 func (r *replica) reopen(boot bool) {
 	r.t.Helper()
 	for _, other := range r.replicas {
@@ -191,8 +191,8 @@ func (r *replica) reopen(boot bool) {
 	r.open()
 }
 
-// TestConvergeInDoubt: random histories in which machines are booted, and now and
-// then with the disk of some time ago.
+// TestConvergeWithRestoredDisks runs random histories in which machines reboot, sometimes with an
+// older disk.
 func TestConvergeInDoubt(t *testing.T) {
 	for seed := range uint64(40) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -223,7 +223,7 @@ func TestConvergeInDoubt(t *testing.T) {
 				}
 			}
 			c.settle()
-			c.acked = nil // what a disk that was put back had alone is gone
+			c.acked = nil // changes that only the restored disk had are lost
 			c.check()
 			for _, r := range c.replicas {
 				if len(r.s.Beyond()) > 0 {

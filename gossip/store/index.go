@@ -14,7 +14,7 @@ import (
 // node on write is cheap.
 const indexDegree = 16
 
-// version is one version of a key: all a read or a compare needs but the
+// version is one version of a key. It has everything that a read or a comparison needs except the
 // value.
 type version struct {
 	rev     int64
@@ -22,15 +22,15 @@ type version struct {
 	version int64
 	lease   int64
 	dot     crdt.Dot
-	born    crdt.Stamp   // when this life of the key began, wherever that was; of a delete, the life that ended, zero when unknown
-	sum     uint64       // its share of the digest
+	born    crdt.Stamp // when this incarnation was created, on any node; for a delete, the deleted incarnation's time, or zero if unknown
+	sum     uint64 // its part of the digest
 	rec     *crdt.Record // the change itself, for keys kept in memory only
 	size    int32        // bytes of key, value and state
-	uid     uint32       // hash of the object's UID, which tells lives apart
+	uid     uint32 // hash of the object's UID, which distinguishes incarnations
 	deleted bool
-	joined  bool // the dot does not stand for all that is included
+	joined  bool // result of a merge: the dot alone does not identify its content
 	silent  bool // a delete of a key that did not exist: no event
-	again   bool // the key had another life before
+	again   bool // the key had an earlier incarnation
 }
 
 func newVersion(r *crdt.Record, c class, born crdt.Stamp) version {
@@ -58,7 +58,7 @@ func newVersion(r *crdt.Record, c class, born crdt.Stamp) version {
 	return v
 }
 
-// follow notes what the version before says of the lives of the key.
+// inherit copies the facts about the key's incarnations from the previous version.
 func (v *version) follow(last *version) {
 	v.again = last.again || last.deleted && !v.deleted
 	if v.deleted {
@@ -96,8 +96,8 @@ func (it *item) at(rev int64) *version {
 	return &it.versions[i]
 }
 
-// between reports whether version i is no change of anyone's: the delete
-// between two lives, where one change of a peer brought another object.
+// isSyntheticDelete reports whether version i is the delete that the store inserts when one change
+// of a peer replaces an object with another. No client made that delete.
 func (it *item) between(i int) bool {
 	return it.versions[i].deleted && i+1 < len(it.versions) && it.versions[i+1].dot == it.versions[i].dot
 }
@@ -109,12 +109,12 @@ func newTree() *tree {
 	return btree.NewG(indexDegree, func(a, b *item) bool { return bytes.Compare(a.key, b.key) < 0 })
 }
 
-// head is the index as the committer works on it: ahead of every view. Only
-// the committer touches it.
+// head is the committer's working copy of the index. It is ahead of every view, and only the
+// committer uses it.
 type head struct {
 	view
 	historyBytes  int64
-	historyMemory int64 // the part that only memory holds
+	historyMemory int64 // bytes of the memory-only changes
 }
 
 // account adds an entry to the sizes of the history, or with sign -1 takes it
@@ -126,9 +126,8 @@ func (h *head) account(e entry, sign int64) {
 	}
 }
 
-// get returns the newest version of key, nil when it does not exist, and the
-// newest change of it, which is a delete then, nil when nothing is known of
-// the key.
+// get returns the key's existing version and its newest change. alive is nil if the key does not
+// exist. last is then the delete, or nil if the key is unknown.
 func (h *head) get(key []byte) (alive, last *version) {
 	it, ok := h.items.Get(&item{key: key})
 	if !ok {
@@ -151,7 +150,7 @@ func (h *head) add(key []byte, v version) []byte {
 		h.digest = h.digest.without(old.newest())
 		next.versions = append(old.versions, v)
 	} else {
-		next.key = bytes.Clone(key) // which would hold on to the message that it came in
+		next.key = bytes.Clone(key) // do not keep the whole network message in memory
 		next.versions = append(make([]version, 0, 1), v)
 	}
 	h.items.ReplaceOrInsert(next)
@@ -172,7 +171,7 @@ func (h *head) remove(it *item) {
 	h.digest = h.digest.without(it.newest())
 }
 
-// freeze returns the present state as a view.
+// freeze returns the current state as a view.
 func (h *head) freeze() *view {
 	v := h.view
 	v.items = h.items.Clone()
@@ -181,9 +180,9 @@ func (h *head) freeze() *view {
 	return &v
 }
 
-// trim forgets up to limit history entries before to and returns the versions
-// that no read at or after to needs. It reports whether it is done. Each
-// replicated version that history tells of no more goes through note first.
+// trim removes up to limit history entries before the revision to. It returns the versions that no
+// read at or after that revision needs, and reports whether it is done. It calls note for each
+// replicated version that leaves the retained history.
 func (h *head) trim(to int64, limit int, note func(*version)) (garbage []version, done bool) {
 	n := 0
 	for n < len(h.history) && n < limit && h.history[n].rev < to {

@@ -2,8 +2,7 @@ package store
 
 import "testing"
 
-// TestIndexKeepsNoMessage: a key that came in as part of a message does not hold
-// on to it.
+// TestIndexKeepsNoMessage: the index does not keep the network message of a key in memory.
 func TestIndexKeepsNoMessage(t *testing.T) {
 	h := head{view: view{items: newTree()}}
 	message := []byte("/registry/pods/a and all the rest")

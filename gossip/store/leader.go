@@ -6,43 +6,43 @@ import (
 	"time"
 )
 
-// Leader is how a replica that follows reaches the one that takes writes. The
-// methods wait until this replica shows what was answered.
+// Leader forwards a follower's writes to the leader. Its methods wait until the result is visible
+// on this replica.
 type Leader interface {
 	Txn(ctx context.Context, t Txn) (TxnResult, error)
 	Grant(ctx context.Context, id, ttl int64) (Lease, error)
 	Revoke(ctx context.Context, id int64) error
 	KeepAlive(ctx context.Context, id int64) (ttl int64, err error)
 	Compact(ctx context.Context, revision int64) error
-	// Leased reports whether this replica, if it leads, can be sure that nobody else does.
+	// Leased reports whether this replica, if it leads, can be sure that there is no other leader.
 	Leased() bool
-	// Fresh waits until this replica shows all that had been answered anywhere in this
-	// part of the cluster.
+	// Fresh waits until every write acknowledged on this side of a partition is visible on this
+	// replica.
 	Fresh(ctx context.Context) error
 }
 
-// SetLeader says how the leader is reached. It is called before the store is used.
+// SetLeader sets how the leader is reached. Call it before the store is used.
 func (s *Store) SetLeader(l Leader) { s.leader = l }
 
-// Resign has this replica refuse writes, or pass them on, until it leads.
+// Resign makes this replica reject or forward writes until it leads again.
 func (s *Store) Resign() { s.following.Store(true) }
 
-// Fit reports why this replica should not be the one that takes writes: its disk is full,
-// or has not answered for as long as patience.
+// Fit returns an error if this replica should not lead: its disk is full, or a sync has taken
+// longer than patience.
 func (s *Store) Fit(patience time.Duration) error {
 	if since := s.syncing.Load(); since != nil && time.Since(*since) > patience {
-		return errors.New("the disk does not answer")
+		return errors.New("the disk does not respond")
 	}
 	return s.space.Check()
 }
 
-// Settle waits until all that this replica had begun to write is on disk.
+// Settle waits until all writes that this replica has started are on disk.
 func (s *Store) Settle(ctx context.Context) error {
 	return s.submit(ctx, &request{durable: true, do: func(*committer, *batch) error { return nil }})
 }
 
-// Fresh waits until this replica shows all that had been answered before, by
-// whichever member it is connected to.
+// Fresh waits until every write that a connected member has acknowledged is visible on this
+// replica.
 func (s *Store) Fresh(ctx context.Context) error {
 	if s.leader == nil || len(s.logged.Load().shared.terms) == 0 {
 		return nil
@@ -50,17 +50,17 @@ func (s *Store) Fresh(ctx context.Context) error {
 	return s.leader.Fresh(ctx)
 }
 
-// forwards reports whether another replica is to do what this one was asked for,
-// or has just refused to do.
+// forwards reports whether a request must go to the leader. err is nil before a local attempt, or
+// the error of that attempt.
 func (s *Store) forwards(err error) bool {
 	return s.leader != nil && (err == nil && s.following.Load() || errors.Is(err, ErrFollower))
 }
 
-// Here does on this replica what needs the one that takes writes. The methods fail
-// with [ErrFollower] when this is another, and have done nothing then.
+// Here runs writes on this replica and never forwards them. If the replica is not the leader, the
+// methods do nothing and fail with [ErrFollower].
 type Here struct{ s *Store }
 
-// Here returns this replica itself.
+// Here returns the write methods that do not forward.
 func (s *Store) Here() Here { return Here{s} }
 
 // Txn is [Store.Txn].

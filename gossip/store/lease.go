@@ -20,7 +20,7 @@ import (
 // maxLeaseTTL is the longest lease in seconds, as in etcd.
 const maxLeaseTTL = 9_000_000_000
 
-// lease is a granted time to live and the keys that go when it runs out.
+// lease is an etcd lease: a time to live and the keys that are deleted when it expires.
 type lease struct {
 	Lease
 	deadline time.Time
@@ -34,14 +34,14 @@ func (l *lease) remaining(now time.Time) int64 {
 	return max(0, int64((l.deadline.Sub(now)+time.Second-1)/time.Second))
 }
 
-// lessor keeps the leases. A lease lives in memory; it goes to disk with the
-// first durable key attached to it. A restart begins every stored lease anew,
-// so it may live longer than granted, never shorter.
+// lessor manages the leases. A lease is memory-only until the first durable key is attached to it.
+// A restart gives every stored lease its full time again, so a lease may last longer than granted
+// but never shorter.
 type lessor struct {
 	now  func() time.Time
-	wake chan struct{} // a deadline may have come nearer
-	// late is how much longer this node gives leases that another granted, so
-	// that the one that granted it ends it first, if it lives.
+	wake chan struct{} // the next deadline may be earlier now
+	// late is the extra time that this node gives to other nodes' leases, so that the granting node
+	// expires them first if it is alive.
 	late time.Duration
 
 	mu     sync.Mutex
@@ -90,7 +90,7 @@ func (l *loader) openLeases(db *pebble.DB, now func() time.Time) (*lessor, error
 	return ls, err
 }
 
-// insert adds a lease that starts now. The caller holds the lock or is alone.
+// insert adds a lease that starts now. The caller holds the lock or has exclusive access.
 func (ls *lessor) insert(id, ttl int64) *lease {
 	l := &lease{
 		Lease:    Lease{ID: id, TTL: ttl},
@@ -101,8 +101,8 @@ func (ls *lessor) insert(id, ttl int64) *lease {
 	return l
 }
 
-// Grant makes a lease of ttl seconds. ID 0 chooses one. It fails with
-// [ErrLeaseExists] when the ID is in use.
+// Grant creates a lease of ttl seconds. If id is 0, it chooses an ID. It fails with
+// [ErrLeaseExists] if the ID is in use.
 func (s *Store) Grant(ctx context.Context, id, ttl int64) (Lease, error) {
 	if s.forwards(nil) {
 		return s.leader.Grant(ctx, id, ttl)
@@ -114,8 +114,8 @@ func (s *Store) Grant(ctx context.Context, id, ttl int64) (Lease, error) {
 	return l, err
 }
 
-// grantHere tells peers of the lease before anyone can use it: a write that names it
-// may come when another node leads.
+// grantHere announces the lease to peers before anyone can use it, because a write that uses it may
+// arrive after the leader has changed.
 func (s *Store) grantHere(ctx context.Context, id, ttl int64) (Lease, error) {
 	l, err := s.lessor.grant(id, ttl)
 	if err == nil && s.hub.tailed() {
@@ -145,7 +145,7 @@ func (ls *lessor) grant(id, ttl int64) (Lease, error) {
 	return l.Lease, nil
 }
 
-// drop forgets a lease that nobody was told of.
+// drop removes a lease that was never announced.
 func (ls *lessor) drop(id int64) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -168,7 +168,7 @@ func (s *Store) revokeHere(ctx context.Context, id int64) error {
 	return s.submitWrite(ctx, func(c *committer, b *batch) error { return c.revoke(b, id) })
 }
 
-// KeepAlive begins the lease's time anew and returns it in seconds.
+// KeepAlive renews the lease and returns its time to live in seconds.
 func (s *Store) KeepAlive(id int64) (ttl int64, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), keepAliveWithin)
 	defer cancel()
@@ -180,7 +180,7 @@ func (s *Store) KeepAlive(id int64) (ttl int64, err error) {
 	return s.leader.KeepAlive(ctx, id)
 }
 
-// keepAliveWithin bounds how long it may take to renew a lease.
+// keepAliveWithin is the timeout for renewing a lease.
 const keepAliveWithin = 5 * time.Second
 
 func (s *Store) keepAliveHere(ctx context.Context, id int64) (int64, error) {
@@ -202,7 +202,7 @@ func (ls *lessor) keepAlive(id int64) (ttl int64, err error) {
 	return l.TTL, nil
 }
 
-// TimeToLive returns how a lease stands, with its keys in order when asked.
+// TimeToLive returns the state of a lease, and its sorted keys if keys is true.
 func (s *Store) TimeToLive(id int64, keys bool) (LeaseStatus, error) {
 	ls := s.lessor
 	ls.mu.Lock()
@@ -251,8 +251,7 @@ func (ls *lessor) alive(id int64) bool {
 	return l != nil && l.deadline.After(ls.now())
 }
 
-// attach ties key to the lease. It returns the deadline and, if the lease is
-// known, the lease itself.
+// attach attaches key to the lease and returns the lease, or nil if it is unknown.
 func (ls *lessor) attach(id int64, key []byte) *lease {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -271,8 +270,7 @@ func (ls *lessor) detach(id int64, key []byte) {
 	}
 }
 
-// expired returns the leases that have run out and when the next one will,
-// zero when there is none.
+// expired returns the expired leases and the next deadline, which is zero if there is none.
 func (ls *lessor) expired() (ids []int64, next time.Time) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -289,7 +287,7 @@ func (ls *lessor) expired() (ids []int64, next time.Time) {
 	return ids, next
 }
 
-// run calls expire with each lease that has run out, until ctx ends.
+// run calls expire for each expired lease until ctx ends.
 func (ls *lessor) run(ctx context.Context, expire func(context.Context, int64)) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -313,14 +311,14 @@ func (ls *lessor) run(ctx context.Context, expire func(context.Context, int64)) 
 	}
 }
 
-// expiryRetry is the pause after leases ran out: another look finds those
-// that could not be ended, on a full disk for one.
+// expiryRetry is the delay before retrying expired leases that could not be revoked, for example on
+// a full disk.
 const expiryRetry = 500 * time.Millisecond
 
-// expire ends a lease unless it has been kept alive meanwhile.
+// expire revokes a lease unless it has been renewed meanwhile.
 func (s *Store) expire(ctx context.Context, id int64) {
 	if s.following.Load() {
-		s.forgetLease(ctx, id) // the leader ends it
+		s.forgetLease(ctx, id) // the leader revokes it
 		return
 	}
 	err := s.submitWrite(ctx, func(c *committer, b *batch) error {
@@ -329,12 +327,12 @@ func (s *Store) expire(ctx context.Context, id int64) {
 		}
 		return c.revoke(b, id)
 	})
-	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrClock) && !errors.Is(err, ErrFollower) { // one is logged once, the other no fault
-		s.cfg.Log.Warn("lease is not ended", "lease", id, "err", err)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, ErrClock) && !errors.Is(err, ErrFollower) { // ErrClock is logged elsewhere; ErrFollower is normal
+		s.cfg.Log.Warn("cannot revoke expired lease", "lease", id, "err", err)
 	}
 }
 
-// forgetLease drops a lease that has run out and has no keys.
+// forgetLease drops an expired lease that has no keys.
 func (s *Store) forgetLease(ctx context.Context, id int64) {
 	ls := s.lessor
 	unused := func() *lease {
@@ -363,7 +361,7 @@ func (s *Store) forgetLease(ctx context.Context, id int64) {
 		return nil
 	}})
 	if err != nil && ctx.Err() == nil {
-		s.cfg.Log.Debug("lease is not forgotten", "lease", id, "err", err)
+		s.cfg.Log.Debug("cannot drop expired lease", "lease", id, "err", err)
 	}
 }
 

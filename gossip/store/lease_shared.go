@@ -9,13 +9,14 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// A lease runs out on every node that holds one of its keys, so that it does
-// so also when the node that granted it is gone. Each change of a key carries
-// how long its lease has left; granting a lease and keeping it alive are changes
-// too, of a key below leaseKeyPrefix that hangs on the lease itself.
+// leaseKeyPrefix is the prefix of the keys that replicate etcd leases. Granting or renewing a lease
+// writes a key below it, attached to that lease.
+//
+// A lease expires on every node that has one of its keys, so it also expires when the granting node
+// is gone. Each change of a key carries its lease's remaining time.
 const leaseKeyPrefix = "/moot/leases/"
 
-// tellLease lets peers know that a lease has been granted or kept alive.
+// announceLease tells peers that a lease has been granted or renewed.
 func (s *Store) tellLease(ctx context.Context, id, ttl int64) error {
 	key := fmt.Appendf(nil, "%s%016x", leaseKeyPrefix, uint64(id))
 	return s.submitWrite(ctx, func(c *committer, b *batch) error {
@@ -29,8 +30,8 @@ func (s *Store) tellLease(ctx context.Context, id, ttl int64) error {
 	})
 }
 
-// adoptLease attaches a put of a peer to its lease, which begins or is extended
-// with what it had left when the put was made, whatever the clocks say.
+// adoptLease attaches a peer's put to its lease. The lease is created or extended with the time
+// that remained when the put was made, regardless of clock differences.
 func (c *committer) adoptLease(b *batch, r *crdt.Record, cls class) {
 	if r.Deadline == 0 {
 		return

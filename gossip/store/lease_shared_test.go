@@ -64,8 +64,8 @@ func (c *couple) exchange() {
 	}
 }
 
-// TestLeaseOutlivesItsNode: a lease runs out also where it was not granted, a
-// little later, and no earlier than it was kept alive for.
+// TestLeaseOutlivesItsNode: a lease also expires on other nodes, a little later, and never before
+// its renewed deadline.
 func TestLeaseOutlivesItsNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCouple(t)
@@ -106,8 +106,8 @@ func TestLeaseOutlivesItsNode(t *testing.T) {
 	})
 }
 
-// TestLeaseOfAClockBehind: a node that hears of later times stamps its changes with
-// those, but its leases have left what they have.
+// TestLeaseOfAClockBehind: a node whose clock is behind uses its peers' later timestamps, but that
+// does not change its leases' remaining time.
 func TestLeaseOfAClockBehind(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCouple(t)
@@ -135,8 +135,7 @@ func TestLeaseOfAClockBehind(t *testing.T) {
 	})
 }
 
-// TestLeaseEndsWhereItBegan: the node that granted a lease ends it, and the
-// others have nothing left to do.
+// TestLeaseEndsWhereItBegan: the granting node revokes an expired lease, so the others need not.
 func TestLeaseEndsWhereItBegan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCouple(t)

@@ -12,8 +12,8 @@ import (
 	"github.com/mootkube/moot/gossip/store/disk"
 )
 
-// load reads the log into a fresh committer. Base is the incarnation in the file,
-// and drawn says that it is a new one.
+// load reads the log into a new committer. base is the origin in the file, and newOrigin says that
+// it was just created.
 func (s *Store) load(base crdt.Origin, drawn bool) error {
 	s.base = base
 	if err := s.checkFormat(); err != nil {
@@ -49,7 +49,7 @@ func (s *Store) load(base crdt.Origin, drawn bool) error {
 	}
 	reserved.rev, reserved.seq = max(reserved.rev, ld.rev), max(reserved.seq, ld.seq)
 	if !inReach(reserved.rev) {
-		return fmt.Errorf("a clock that was wrong has used up its revisions: the last is of %s", reserved.rev.Time().Format(time.DateOnly))
+		return fmt.Errorf("a wrong clock has used up its revisions: the last one is dated %s", reserved.rev.Time().Format(time.DateOnly))
 	}
 	boot := max(issued, ld.rev).Next(s.opened, s.cfg.Node)
 	ld.head.rev, ld.head.boot = int64(boot), int64(boot)
@@ -58,7 +58,7 @@ func (s *Store) load(base crdt.Origin, drawn bool) error {
 	return s.resume(ld, garbage)
 }
 
-// resume goes on from what was read.
+// resume finishes the start from the loaded state.
 func (s *Store) resume(ld *loader, garbage []version) (err error) {
 	promised, err := readPromise(s.db)
 	if err != nil {
@@ -80,7 +80,7 @@ func (s *Store) resume(ld *loader, garbage []version) (err error) {
 		s.queue <- &request{done: make(chan struct{}), do: func(c *committer, b *batch) error {
 			err := c.takeBack(b, ld.aside)
 			if err != nil {
-				s.cfg.Log.Error("what was set aside is not taken back", "err", err)
+				s.cfg.Log.Error("cannot restore the changes that an older version stashed", "err", err)
 			}
 			return err
 		}}
@@ -110,18 +110,17 @@ func (s *Store) checkFormat() error {
 type loader struct {
 	head       head
 	rev        crdt.Revision // highest revision seen
-	seq        uint64        // highest sequence of its own seen
+	seq        uint64 // highest sequence number of this store's origin
 	clock      crdt.Clock
 	aside      *aside
 	tombstones tombstones
-	seen       map[int64]crdt.Vector // revision → what a joined record includes
+	seen       map[int64]crdt.Vector // revision → version vector of a merged record
 
 	records int64 // read from the log
-	tally   tally // what the log says it holds
+	tally   tally // the log's summary of itself
 }
 
-// read reads all that makes the first view. It returns the versions that a compaction cut
-// short left behind.
+// read loads the first view. It returns the versions that an interrupted compaction left behind.
 func (l *loader) read(db *pebble.DB, base crdt.Origin) (garbage []version, err error) {
 	h := &l.head
 	if h.claims.own.Origin, err = readOrigin(db, base); err != nil {
@@ -147,8 +146,8 @@ func (l *loader) read(db *pebble.DB, base crdt.Origin) (garbage []version, err e
 	return garbage, err
 }
 
-// readLog adds every record of the log to the index. It returns the versions
-// that a compaction cut short left behind.
+// readLog adds every record of the log to the index. It returns the versions that an interrupted
+// compaction left behind.
 func (l *loader) readLog(db *pebble.DB) ([]version, error) {
 	iter, err := db.NewIter(&pebble.IterOptions{
 		LowerBound: []byte{logPrefix}, UpperBound: []byte{logPrefix + 1},
@@ -200,8 +199,8 @@ func (l *loader) addRecord(iter *pebble.Iterator) error {
 	return nil
 }
 
-// sweep takes out of the index and the history what a read at or after the
-// floor does not need.
+// sweep removes the versions that no read at or after the floor needs from the index and the
+// history.
 func (l *loader) sweep() []version {
 	past := l.head.past
 	garbage, _ := l.head.trim(l.head.floor, len(l.head.history), func(v *version) {
@@ -215,7 +214,7 @@ func (l *loader) sweep() []version {
 		return true
 	})
 	l.tombstones.sort()
-	// The history was longer than what a view keeps; let go of the rest.
+	// Copy the history to free the trimmed part of its array.
 	l.head.history = append([]entry(nil), l.head.history...)
 	return garbage
 }

@@ -8,27 +8,27 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Keys of the log. Numbers are big-endian so that they sort.
+// Keys of the Pebble database. Numbers are big-endian so that they sort.
 const (
 	logPrefix    = 'l' // revision → record
 	leasePrefix  = 'e' // lease → granted seconds
-	asidePrefix  = 'a' // number → record that was set aside, see aside.go
-	holderPrefix = 'h' // key of a Lease → record of its last change but for renewals
-	claimPrefix  = 'v' // origin → sequence up to which its changes are included
+	asidePrefix  = 'a' // number → stashed record, see legacy_stash.go
+	holderPrefix = 'h' // key of a Lease → record of its last change other than a renewal
+	claimPrefix  = 'v' // origin → its entry in the version vector
 )
 
 var (
-	formatKey        = []byte("mformat")  // layout of the log
-	originKey        = []byte("morigin")  // incarnation after the one in the file
-	runKey           = []byte("mrun")     // what the file of this run has, see Config.RunFile
-	ceilingKey       = []byte("mceiling") // what is reserved
-	paceKey          = []byte("mpace")    // how fast it can have been used
-	floorKey         = []byte("mfloor")   // revision compacted to
-	tallyKey         = []byte("mtally")   // what the log must hold
-	pastKey          = []byte("mpast")    // vector of what history tells of no more
-	forgotKey        = []byte("mforgot")  // vector of the deletes that are forgotten
-	owedKey          = []byte("mowed")    // what went with what was set aside
-	lastForgottenKey = []byte("mburied")  // newest revision of a delete that is forgotten
+	formatKey        = []byte("mformat") // format version
+	originKey        = []byte("morigin") // the origin that replaced the one in the file ORIGIN
+	runKey           = []byte("mrun") // run ID, see Config.RunFile
+	ceilingKey       = []byte("mceiling") // reserved revisions and sequence numbers
+	paceKey          = []byte("mpace") // see uptimeBound
+	floorKey         = []byte("mfloor") // compaction revision
+	tallyKey         = []byte("mtally") // see logSummary
+	pastKey          = []byte("mpast") // version vector of the changes that left the retained history
+	forgotKey        = []byte("mforgot") // version vector of the deletes whose tombstones are gone
+	owedKey          = []byte("mowed") // see legacy_stash.go
+	lastForgottenKey = []byte("mburied") // newest revision of a delete whose tombstone is gone
 )
 
 // formatVersion is the layout this code writes.
@@ -47,7 +47,7 @@ func decodeNumber(b []byte) (int64, error) {
 	return int64(binary.BigEndian.Uint64(b)), nil
 }
 
-// getBytes returns a copy of what key holds, nil when it is absent.
+// getBytes returns a copy of the key's value, or nil if the key is absent.
 func getBytes(db *pebble.DB, key []byte) ([]byte, error) {
 	v, closer, err := db.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {

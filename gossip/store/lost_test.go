@@ -8,9 +8,9 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// TestLostWriteKeepsVersion: a leader fails in the middle of an update and comes back after
-// others have changed the object. Its update loses; what clients have read stays current,
-// and the fields that it wrote do not return with what it writes later.
+// TestLostWriteKeepsVersion: a leader fails during an update and returns after others have changed
+// the object. Its update loses, the object keeps its revision, and the update's fields do not come
+// back with the node's later writes.
 func TestLostWriteKeepsVersion(t *testing.T) {
 	const key = "/registry/example.com/widgets/default/x"
 	generation := 0

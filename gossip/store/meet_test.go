@@ -12,8 +12,8 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// TestHistoriesMeet: members lead, follow, part, restart and meet again at random.
-// In the end all show the same numbers, and nothing that was confirmed is missing.
+// TestHistoriesMerge: members randomly lead, follow, partition, restart and reconnect. In the end
+// all have the same revisions, and no confirmed write is missing.
 func TestHistoriesMeet(t *testing.T) {
 	for seed := range uint64(30) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { meet(t, rand.New(rand.NewPCG(seed, 7))) })
@@ -36,7 +36,7 @@ func meet(t *testing.T, rnd *rand.Rand) {
 		cfg := testConfig(t)
 		cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(i+1), 0, vfs.NewMem() //nolint:gosec // a test's
 		if rnd.IntN(2) == 0 {
-			cfg.HistoryEntries = 20 // so that some need the whole state
+			cfg.HistoryEntries = 20 // so that some need a snapshot
 		}
 		s, stop := start(t, cfg)
 		m.cfgs, m.stores, m.stop = append(m.cfgs, cfg), append(m.stores, s), append(m.stop, stop)
@@ -44,7 +44,7 @@ func meet(t *testing.T, rnd *rand.Rand) {
 	for range 12 {
 		order := rnd.Perm(3)
 		switch rnd.IntN(4) {
-		case 0: // three parts
+		case 0: // three sides
 			m.part(order[:1])
 			m.part(order[1:2])
 			m.part(order[2:])
@@ -75,7 +75,7 @@ func meet(t *testing.T, rnd *rand.Rand) {
 	}
 }
 
-// part has members form a part of the cluster, of which the first leads, and write.
+// side makes members form one side of a partition, led by the first, and write.
 func (m *meeting) part(members []int) {
 	t := m.t
 	leader := m.stores[members[0]]
@@ -123,7 +123,7 @@ func (m *meeting) part(members []int) {
 	}
 }
 
-// merge has the leader take over what a member of another part has.
+// merge makes the leader merge the changes of a member from another side.
 func (m *meeting) merge(from, to *Store) {
 	tail, err := from.Tail(m.t.Context(), to.Vector())
 	if err != nil {

@@ -6,12 +6,11 @@ import (
 	"slices"
 )
 
-// model is the store as one would write it with no care for time or space: the
-// list of all changes.
+// model is a naive reference implementation of the store: a list of all changes.
 type model struct {
 	changes []modelChange
 	floor   int64 // compacted to
-	boot    int64 // volatile keys have no past before it
+	boot    int64 // memory-only keys have no history before it
 }
 
 type modelChange struct {
@@ -126,7 +125,7 @@ func (m *model) number(i int, rev int64) {
 	m.changes[i].kv.ModRevision = rev
 }
 
-// restart forgets what a restart does.
+// restart drops what a restart loses.
 func (m *model) restart(boot int64) {
 	m.boot = boot
 	m.changes = slices.DeleteFunc(m.changes, func(c modelChange) bool { return !classOf(c.kv.Key).durable })

@@ -8,7 +8,7 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// leased answers for the other members of a term.
+// leased is a fake Leader whose lease the test controls.
 type leased struct {
 	Leader
 
@@ -17,8 +17,8 @@ type leased struct {
 
 func (l *leased) Leased() bool { return l.valid.Load() }
 
-// TestOverdueLeader: one that was paused may go on when another leads and has answered
-// writes. What it stamped then would win against them.
+// TestOverdueLeader: a paused leader may resume after another leader has acknowledged writes. It
+// must not write, because its newer timestamps would win against those writes.
 func TestOverdueLeader(t *testing.T) {
 	s, others := member(t, 1), &leased{}
 	others.valid.Store(true)

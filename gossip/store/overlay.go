@@ -8,30 +8,30 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// overlay takes over the state of another replica, key by key, where the history of
-// this one does not lead to it: because they were apart, because too much has been
-// compacted, or because a restart lost what only memory holds.
+// snapshotInstall installs a leader's snapshot key by key. A follower needs one when it cannot
+// replay the leader's history: the histories diverged, too much was compacted, or a restart lost
+// the memory-only keys.
 //
-// The other replica includes all that this one does. So at each moment this one has
-// everything that it had, under old numbers or new, and a crash or the other's death
-// in the middle loses nothing. Until the end readers see the old state.
+// The leader includes all changes of this replica. So at every moment this replica has everything
+// it had before, under old or new revisions, and nothing is lost if either node crashes midway.
+// Readers see the old state until the end.
 type overlay struct {
-	before *tree // what was there
-	from   int64 // the histories are the same up to it
+	before *tree // the index before the installation
+	from   int64 // the histories are the same up to this revision
 }
 
-// beginOverlay begins to take over what comes after start.From.
+// beginInstall starts installing a snapshot of the keys that changed after start.From.
 func (c *committer) beginOverlay(b *batch, start Start) error {
 	h := &c.head
 	if shown := c.store.view.Load().claims.vector(); !start.Vector.Includes(shown) {
-		return fmt.Errorf("take over a state: %w: it does not include all that readers saw here", ErrDiverged)
+		return fmt.Errorf("install snapshot: %w: it lacks changes that were visible here", ErrDiverged)
 	}
 	if start.From > 0 && h.lastForgotten > start.From {
-		return fmt.Errorf("take over a state: %w: a delete was forgotten meanwhile, so a key may be missing here that is as it was there", ErrDiverged)
+		return fmt.Errorf("install snapshot: %w: a tombstone was removed meanwhile, so a key that is unchanged on the leader may be missing here", ErrDiverged)
 	}
 	for _, r := range b.reqs {
 		if r != c.request && r.err == nil && !r.durable {
-			r.err = ErrUnknownOutcome // evaluated just before, and seen by nobody
+			r.err = ErrUnknownOutcome // evaluated earlier in this batch and never visible
 		}
 	}
 	b.changes, b.hidden, b.abandons = nil, true, true
@@ -44,8 +44,8 @@ func (c *committer) beginOverlay(b *batch, start Start) error {
 	return nil
 }
 
-// giveUp makes what is there the state of this replica: the other one is gone, and this
-// one has to go on. It has all that it had, and some of what the other had.
+// abort makes the partly installed snapshot this replica's state, because the leader is gone and
+// this replica must continue. It has all its old changes and some of the leader's.
 func (o *overlay) giveUp(c *committer, b *batch) {
 	c.overlay = nil
 	c.collapse(b)
@@ -54,7 +54,8 @@ func (o *overlay) giveUp(c *committer, b *batch) {
 	b.logged, b.hidden, b.reset = true, false, true
 }
 
-// collapse leaves the newest version of each key, as those before have no history.
+// collapse keeps only the newest version of each key, because the older ones have no history
+// entries.
 func (c *committer) collapse(b *batch) {
 	h := &c.head
 	var several []*item
@@ -75,18 +76,17 @@ func (c *committer) collapse(b *batch) {
 	c.tombstones.sort()
 }
 
-// add takes over the states of some keys. With the last of them the replica is at
-// the revision that the segment says.
+// add installs one segment of the snapshot. After the last one the replica is at seg.Revision.
 func (o *overlay) add(c *committer, b *batch, seg Segment) error {
 	for _, r := range seg.Records {
 		it, ok := c.head.items.Get(&item{key: r.Key})
 		if ok && it.newest().rev == int64(r.Mod) && it.newest().rec == nil {
-			c.head.items.ReplaceOrInsert(&item{key: it.key, versions: it.versions}) // the same, and no longer as before
+			c.head.items.ReplaceOrInsert(&item{key: it.key, versions: it.versions}) // unchanged; a new item marks it as received
 			continue
 		}
 		if ok {
-			// What it was before the histories parted stays until the end: should another
-			// replica have to finish this, the key may be unchanged there.
+			// Keep the version from before the histories diverged until the end. If another leader
+			// has to finish the installation, the key may be unchanged there.
 			o.settle(c, b, it)
 		}
 		alive, _ := c.head.get(r.Key)
@@ -98,19 +98,20 @@ func (o *overlay) add(c *committer, b *batch, seg Segment) error {
 		return nil
 	}
 	if seg.Terms == nil {
-		return errors.New("append history: the last part of a state names no terms")
+		return errors.New("append history: the last segment of a snapshot has no terms")
 	}
 	if key := o.unknown(c); key != nil {
-		return fmt.Errorf("append history: %w: %q is as it was before the histories parted, and that is compacted here", ErrIncomplete, key)
+		return fmt.Errorf("append history: %w: %q is unchanged since the histories diverged, and that version is compacted here", ErrIncomplete, key)
 	}
 	o.finish(c, b, seg)
 	return nil
 }
 
-// unknown returns a key that did not come and may be with the other replica as it was
-// before the histories parted, of which this one has nothing any more.
+// unrecoverableKey returns a key that the snapshot did not contain and that the leader may have
+// unchanged since the histories diverged, while this replica has compacted that version. It returns
+// nil if there is none.
 func (o *overlay) unknown(c *committer) (key []byte) {
-	if o.from == 0 { // all that there is has come
+	if o.from == 0 { // a full snapshot contains every key
 		return nil
 	}
 	o.before.Ascend(func(old *item) bool {
@@ -126,7 +127,7 @@ func (o *overlay) unknown(c *committer) (key []byte) {
 	return key
 }
 
-// finish removes what the other replica does not have.
+// finish removes the versions that the leader does not have.
 func (o *overlay) finish(c *committer, b *batch, seg Segment) {
 	h := &c.head
 	o.before.Ascend(func(old *item) bool {
@@ -150,15 +151,15 @@ func (o *overlay) finish(c *committer, b *batch, seg Segment) {
 	b.logged, b.hidden, b.reset = true, false, true
 }
 
-// settle deals with a key that did not come: either the other replica has it as it
-// was before the histories parted, or not at all.
+// rollBack drops a key's versions from after the histories diverged. If the snapshot does not
+// contain the key, the leader has either the version from before that point or none.
 func (o *overlay) settle(c *committer, b *batch, it *item) {
 	n := len(it.versions)
 	for n > 0 && it.versions[n-1].rev > o.from {
 		n--
 	}
 	if !classOf(it.key).durable {
-		n = 0 // all that only memory holds has come
+		n = 0 // the snapshot contains all memory-only keys
 	}
 	switch n {
 	case len(it.versions):
@@ -173,7 +174,7 @@ func (o *overlay) settle(c *committer, b *batch, it *item) {
 	}
 }
 
-// drop takes a key out of the index, with its versions on disk.
+// drop removes a key from the index and its versions from disk.
 func (c *committer) drop(b *batch, it *item) {
 	if v := it.newest(); v.lease != 0 {
 		c.store.lessor.detach(v.lease, it.key)
@@ -186,7 +187,7 @@ func (c *committer) drop(b *batch, it *item) {
 	c.dropVersions(b, it.versions)
 }
 
-// dropVersions takes versions off the disk together with the batch.
+// dropVersions deletes versions from disk as part of the batch.
 func (c *committer) dropVersions(b *batch, versions []version) {
 	for i := range versions {
 		if versions[i].rec == nil {
@@ -196,7 +197,7 @@ func (c *committer) dropVersions(b *batch, versions []version) {
 	}
 }
 
-// clearHistory forgets the changes before the present state.
+// clearHistory drops the retained history.
 func (c *committer) clearHistory() {
 	h := &c.head
 	h.history, h.marks, h.historyBytes, h.historyMemory = nil, nil, 0, 0

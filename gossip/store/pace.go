@@ -10,18 +10,18 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// The ceiling alone has revisions go on an hour ahead of the clock after a crash. Most
-// often the machine runs on, and its uptime tells how few of the reserved revisions can
-// have been issued: no faster than time passes.
+// With the ceiling alone, revisions would continue an hour ahead of the clock after a crash.
+// Usually only the process crashed. Revisions are issued no faster than time passes, so the
+// machine's uptime gives a much lower bound.
 
-// pace bounds the revisions that were issued since it was put on disk, for one boot of
-// the machine: at each uptime none was later than upTo says. What would be, since a clock
-// was set or very much is written, has another pace put on disk first.
+// uptimeBound limits the revisions issued since it was saved, during one boot of the machine: at
+// any uptime, no revision is higher than upTo(uptime). Before the store exceeds it, because the
+// clock was set or writes are very frequent, it saves a new bound.
 type pace struct {
 	boot    string // empty: no bound
 	uptime  time.Duration
-	rev     crdt.Revision // the last that could be issued at that uptime
-	ceiling crdt.Revision // reserved with it
+	rev     crdt.Revision // the highest revision allowed at that uptime
+	ceiling crdt.Revision // the ceiling that was saved with it
 }
 
 func (p pace) upTo(uptime time.Duration) crdt.Revision { return p.rev.Add(uptime - p.uptime) }
@@ -31,9 +31,9 @@ func (p pace) covers(rev crdt.Revision, uptime time.Duration) bool {
 	return p.boot == "" || rev <= p.upTo(uptime)
 }
 
-// next returns the pace from an uptime on, given the last revision that was issued and
-// the one of the clock. It leaves some room, which a crash skips, but no more than there
-// was if that is enough.
+// next returns the bound from uptime on, given the last issued revision and the clock's revision.
+// It adds some slack, which a crash skips. If the old bound is still sufficient, the new one is no
+// higher.
 func (p pace) next(issued, clock crdt.Revision, boot string, uptime time.Duration) pace {
 	next := pace{boot: boot, uptime: uptime, rev: max(clock.Add(aheadReserve), issued.Add(aheadReserve/10))}
 	if p.boot == boot && p.covers(max(issued, clock), uptime) {
@@ -42,10 +42,9 @@ func (p pace) next(issued, clock crdt.Revision, boot string, uptime time.Duratio
 	return next
 }
 
-// lastIssued returns the last revision that can have been issued before a start in a boot
-// of the machine, given what was reserved. The pace says nothing when the machine has been
-// booted since, as nobody knows for how long it ran, nor when a version that keeps none
-// has reserved more.
+// lastIssued returns the highest revision that can have been issued before a start, given the
+// ceiling. The bound does not apply after a reboot, because the length of the previous boot is
+// unknown. It also does not apply if a version that saves no bound has raised the ceiling.
 func (p pace) lastIssued(reserved crdt.Revision, boot string, uptime time.Duration) crdt.Revision {
 	if boot == "" || p.boot != boot || p.ceiling != reserved {
 		return reserved
@@ -53,8 +52,8 @@ func (p pace) lastIssued(reserved crdt.Revision, boot string, uptime time.Durati
 	return min(reserved, p.upTo(uptime))
 }
 
-// lastIssued returns the last revision that can have been issued before this start, given
-// what was reserved, and the pace that says so. An older disk may lack the last one.
+// lastIssued returns the highest revision that can have been issued before this start, and the
+// bound it used. A disk that may be older (restored or copied) may lack the latest bound.
 func (s *Store) lastIssued(reserved crdt.Revision, older bool) (crdt.Revision, pace, error) {
 	if older {
 		return reserved, pace{}, nil
@@ -70,14 +69,14 @@ func (p pace) encode() []byte {
 	return append(b, p.boot...)
 }
 
-// readPace reads the pace, which bounds nothing when there is none.
+// readUptimeBound reads the saved bound. The zero value limits nothing.
 func readPace(db *pebble.DB) (pace, error) {
 	b, err := getBytes(db, paceKey)
 	if err != nil || b == nil {
 		return pace{}, err
 	}
 	if len(b) < 24 {
-		return pace{}, fmt.Errorf("read pace of revisions: %d bytes, want 24 or more", len(b))
+		return pace{}, fmt.Errorf("read uptime bound of revisions: %d bytes, want 24 or more", len(b))
 	}
 	return pace{
 		ceiling: crdt.Revision(binary.BigEndian.Uint64(b)),

@@ -48,7 +48,7 @@ func TestPace(t *testing.T) {
 	}
 }
 
-// machine is one whose clock is set, and which is booted, while its store comes and goes.
+// machine simulates clock changes and reboots across restarts of a store.
 type machine struct {
 	clock, uptime atomic.Int64 // the clock since testEpoch
 	boots         int
@@ -71,7 +71,7 @@ func (m *machine) configure(cfg *Config) {
 	cfg.Uptime = func() time.Duration { return time.Duration(m.uptime.Load()) }
 }
 
-// TestRevisionsAfterACrash: they go on with the clock, unless the machine was booted.
+// TestRevisionsAfterACrash: revisions continue near the clock, unless the machine rebooted.
 func TestRevisionsAfterACrash(t *testing.T) {
 	for name, c := range map[string]struct {
 		boot bool
@@ -109,8 +109,8 @@ func TestRevisionsAfterACrash(t *testing.T) {
 	}
 }
 
-// TestNoRevisionTwice: clocks jump back and forth, machines are booted, stores are
-// stopped and crash. No revision comes twice, and while no clock is set they stay with it.
+// TestNoRevisionTwice: clocks jump, machines reboot, and stores stop or crash. No revision is
+// issued twice, and revisions follow the clock while nobody sets it.
 func TestNoRevisionTwice(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

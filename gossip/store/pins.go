@@ -4,17 +4,16 @@ import (
 	"sync"
 )
 
-// pins counts the revisions that reads under way need, so that compaction
-// leaves them on disk.
+// pins counts the running reads at each revision, so that compaction leaves their versions on disk.
 type pins struct {
 	mu      sync.Mutex
 	held    map[int64]int
-	trimmed int64  // what only reads before this needed may be gone
-	waiting bool   // compaction is held up by a pin
-	nudge   func() // called when compaction may go on
+	trimmed int64 // versions needed only before this revision may be gone
+	waiting bool // a pin blocks compaction
+	nudge   func() // called when compaction can continue
 }
 
-// hold pins rev. It reports false when it may be gone already.
+// pin pins rev. It returns false if rev may be compacted already.
 func (p *pins) hold(rev int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -38,23 +37,23 @@ func (p *pins) release(rev int64) {
 	}
 }
 
-// past returns the revision before which nothing is held.
+// trimmedTo returns the revision before which nothing can be pinned.
 func (p *pins) past() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.trimmed
 }
 
-// restart forgets what was trimmed: another history begins at a floor, whose revisions
-// may be lower.
+// restart resets the trimmed revision to the floor of an installed snapshot, whose revisions may be
+// lower.
 func (p *pins) restart(floor int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.trimmed = floor
 }
 
-// trim announces that what only reads before to need is about to go, and
-// returns how far that is allowed now. Beyond force pins are ignored.
+// trim announces that versions needed only before the revision to will be removed. It returns the
+// revision up to which the pins allow that. Pins before force are ignored.
 func (p *pins) trim(to, force int64) int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -13,29 +13,28 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// Position is how far a replica has come in the history that the members share.
+// Position is a replica's position in the history that the members share.
 type Position struct {
-	Terms    term.Line // of the history; empty: the replica numbers its changes by itself
-	Revision int64     // up to which it has the history on disk
-	// Memory: it also has what only memory holds, which a restart loses.
+	Terms    term.Line // the history's terms; empty if the replica has no shared history
+	Revision int64 // the history is on disk up to this revision
+	// Memory says that the replica also has the memory-only keys, which a restart loses.
 	Memory bool
-	// Vector is what it includes and has shown.
+	// Vector is the version vector of the visible state.
 	Vector        crdt.Vector
-	LastForgotten int64 // newest revision of a delete that it has forgotten
+	LastForgotten int64 // newest revision of a delete whose tombstone is gone
 }
 
-// Position returns how far this replica has come.
+// Position returns this replica's position.
 func (s *Store) Position() Position {
 	v := s.logged.Load()
 	return Position{Terms: v.shared.terms, Revision: v.shared.last, Memory: v.shared.memory, Vector: s.Vector(), LastForgotten: v.lastForgotten}
 }
 
-// Logged returns the revision up to which this replica has the shared history on disk, as
-// [Store.Position] does. It costs nothing.
+// Logged returns Position().Revision without allocating.
 func (s *Store) Logged() int64 { return s.logged.Load().shared.last }
 
-// Holds reports whether a revision is one of the history that members share, or is
-// about to be, and whether there is such a history.
+// Holds reports whether a revision belongs to the shared history or is about to, and whether there
+// is a shared history at all.
 func (s *Store) Holds(revision int64) (holds, shared bool) {
 	p := &s.view.Load().shared
 	if len(p.terms) == 0 {
@@ -47,25 +46,25 @@ func (s *Store) Holds(revision int64) (holds, shared bool) {
 	return p.terms.Holds(revision, p.last), true
 }
 
-// shared says where a view is in the shared history.
+// sharedPosition is a view's position in the shared history.
 type shared struct {
 	terms  term.Line
-	last   int64 // revision up to which it is whole
+	last   int64 // the history is complete up to this revision
 	memory bool
-	// partial: what came after last is being taken over from another replica.
+	// partial: a snapshot of the changes after last is being installed.
 	partial bool
 }
 
 var (
-	sharedKey = []byte("mshared") // where the log is in the shared history
-	// sharedRunKey has what runKey has, unless a version that knows of no shared history
-	// has run since: what that wrote is no part of it.
+	sharedKey = []byte("mshared") // the log's position in the shared history
+	// sharedRunKey equals runKey unless a version without shared histories has run since. That
+	// version's writes are not part of the shared history.
 	sharedRunKey = []byte("msharedrun")
 	promiseKey   = []byte("mpromise") // newest term that this node has promised to follow
 )
 
 func (p *shared) encode() []byte {
-	last := uint64(0) // as far as the log reaches
+	last := uint64(0) // 0 means the end of the log
 	if p.partial {
 		last = uint64(p.last) //nolint:gosec // revisions are positive
 	}
@@ -76,8 +75,8 @@ func (p *shared) encode() []byte {
 	return p.terms.Append(binary.AppendUvarint(binary.AppendUvarint(nil, flags), last))
 }
 
-// readShared reads where the log, whose last change is at revision newest, is in the
-// shared history.
+// readShared reads the log's position in the shared history. newest is the revision of the log's
+// last change.
 func readShared(db *pebble.DB, newest int64) (shared, error) {
 	b, err := getBytes(db, sharedKey)
 	if err != nil || b == nil {

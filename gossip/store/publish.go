@@ -43,8 +43,8 @@ func (s *Store) publish(batches <-chan *batch) error {
 	return failed
 }
 
-// feed lets followers have what is on its way to this replica's disk: theirs need not
-// wait for it. Nobody sees it before it is on both.
+// feed offers a view to the followers while it is still being synced here, so that their disks work
+// in parallel. It becomes visible only when it is on both disks.
 func (s *Store) feed(v *view) {
 	s.fed.Store(v)
 	s.hub.wakeFeeds()
@@ -53,7 +53,7 @@ func (s *Store) feed(v *view) {
 // show makes a batch visible and answers its callers.
 func (s *Store) show(b *batch) {
 	if old := s.view.Swap(b.view); old.floor != b.view.floor {
-		s.nudgeCommitter() // what only the old view needed may go
+		s.nudgeCommitter() // versions that only the old view needed can be removed
 	}
 	if b.reset {
 		s.pins.restart(b.view.floor)
@@ -67,7 +67,7 @@ func (s *Store) show(b *batch) {
 	s.settle(b)
 }
 
-// timeDisk has [Store.Fit] know since when the disk has not answered.
+// timeDisk calls wait and records its start time, so that [Store.Fit] can detect a stuck disk.
 func (s *Store) timeDisk(wait func() error) error {
 	since := time.Now()
 	s.syncing.Store(&since)
@@ -85,17 +85,17 @@ func (s *Store) awaitDisk(b *batch) error {
 	return b.disk.SyncWait()
 }
 
-// remember notes in the mark how far the log has come.
+// writeMark records the log's new end in the mark file.
 func (s *Store) remember(b *batch) {
 	if !b.logged {
 		return
 	}
 	if err := s.mark.Write(b.upTo); err != nil {
-		s.cfg.Log.Warn("end of the log is not noted", "err", err)
+		s.cfg.Log.Warn("cannot write mark file", "err", err)
 	}
 }
 
-// answerDurable answers the callers who wait for the disk alone.
+// answerDurable answers the requests that wait only for the disk, not for visibility.
 func (b *batch) answerDurable() {
 	b.reqs = slices.DeleteFunc(b.reqs, func(r *request) bool {
 		if r.durable {

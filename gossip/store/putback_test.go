@@ -9,9 +9,8 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// TestPutBackLeaderCopiesWhatItLost: a leader's disk is put back to what it was, and it
-// copies what it has lost from the next leader. When it leads again, what it writes has
-// names that its lost changes did not have.
+// TestRestoredLeaderSkipsLostDots: a leader's disk is restored to an earlier state, and it copies
+// its lost changes from the next leader. When it leads again, it does not reuse their dots.
 func TestPutBackLeaderCopiesWhatItLost(t *testing.T) {
 	cfg := testConfig(t)
 	fs := vfs.NewCrashableMem()

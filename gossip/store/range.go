@@ -79,8 +79,8 @@ func chunk(found []selected, keysOnly bool) int {
 	return len(found)
 }
 
-// pinned returns the present view with what a read at rev needs held on disk,
-// 0 being the newest. Call release when done.
+// pinned returns the current view and pins rev against compaction. Revision 0 means the newest.
+// Call release when done.
 func (s *Store) pinned(rev int64) (v *view, release func(), err error) {
 	for {
 		v = s.view.Load()
@@ -100,7 +100,7 @@ func (s *Store) pinned(rev int64) (v *view, release func(), err error) {
 	}
 }
 
-// selection is what a range covers before its values are read.
+// selection holds the keys of a range before their values are read.
 type selection struct {
 	found []selected
 	count int64
@@ -145,8 +145,8 @@ func (s *Store) rangeView(v *view, req RangeRequest) (RangeResult, error) {
 	return res, nil
 }
 
-// readError turns a value that compaction took away under a read, which
-// happens only to one that took very long, into what its caller can act on.
+// readError returns [ErrCompacted] if compaction removed a value during a read. That happens only
+// to very slow reads.
 func readError(err error) error {
 	if errors.Is(err, errMissing) {
 		return fmt.Errorf("read took too long: %w", ErrCompacted)

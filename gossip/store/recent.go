@@ -6,8 +6,8 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// recent holds the newest durable changes in memory: those on their way to the
-// disk, which nothing else holds yet, and as many of the ones before as fit.
+// recent keeps the newest durable changes in memory: all that are not on disk yet, and as many
+// earlier ones as fit.
 type recent struct {
 	limit int64
 
@@ -27,7 +27,7 @@ func (c *recent) add(r *crdt.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if old := c.records[int64(r.Mod)]; old != nil {
-		c.bytes -= recordBytes(old) // it comes again, from another replica
+		c.bytes -= recordBytes(old) // received again from another replica
 	} else {
 		c.order = append(c.order, int64(r.Mod))
 	}
@@ -41,7 +41,7 @@ func (c *recent) get(rev int64) *crdt.Record {
 	return c.records[rev]
 }
 
-// fill sets the values of those found that are in memory, and lists the others.
+// fill sets the values that are in memory and returns the indexes of the others.
 func (c *recent) fill(kvs []KeyValue, found []selected) (absent []int) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -59,8 +59,8 @@ func (c *recent) fill(kvs []KeyValue, found []selected) (absent []int) {
 	return absent
 }
 
-// shrink lets go of the oldest changes while the limit is exceeded, but of
-// none after durable, the last revision known to be on disk.
+// shrink drops the oldest changes while the limit is exceeded. It keeps all changes after durable,
+// the last revision known to be on disk.
 func (c *recent) shrink(durable int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

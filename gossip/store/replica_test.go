@@ -28,8 +28,7 @@ type replica struct {
 	tails []*Tail             // this replica's of each other
 }
 
-// origins returns the incarnations that a store draws its dots from: of the changes on
-// disk, and of those kept in memory.
+// origins returns the store's origins for durable and for memory-only changes.
 func (s *Store) origins() (durable, memory crdt.Origin) {
 	c := &s.view.Load().claims
 	return c.own.Origin, c.memory.Origin
@@ -61,15 +60,14 @@ func (r *replica) follow() {
 	}
 }
 
-// drain takes in what the watcher has, and checks that every key's events make
-// one history.
+// drain reads the watcher's pending events and checks that each key's events are consistent.
 func (r *replica) drain() {
 	r.t.Helper()
 	r.watch.Progress()
 	for {
 		b, ok := <-r.watch.Events()
 		if !ok && errors.Is(r.watch.Err(), ErrCompacted) {
-			r.follow() // it was slow when the note of what is forgotten moved the floor
+			r.follow() // it was behind when the marker of forgotten deletes raised the floor
 			return
 		}
 		if !ok {
@@ -172,7 +170,7 @@ func onWire(t *testing.T, records []*crdt.Record) []*crdt.Record {
 
 func (r *replica) key() string { return r.keys[r.rng.IntN(len(r.keys))] }
 
-// write does a random write, as an apiserver does: against what is there.
+// write makes a random write that depends on the current value, as an API server does.
 func (r *replica) write() {
 	r.t.Helper()
 	key := r.key()
@@ -209,8 +207,8 @@ func (r *replica) write() {
 	}
 }
 
-// value returns a new value of a key: of the same object if there is one. That of
-// a Lease is often renewed only.
+// value returns a new value for a key, for the same object if one exists. For a Lease it is often
+// only a renewal.
 func (r *replica) value(key string, now []KeyValue, uid string) []byte {
 	if len(now) > 0 && uid == "" || len(now) == 0 && r.rng.IntN(3) == 0 {
 		return strconv.AppendInt(nil, r.rng.Int64N(1000), 10)
@@ -251,8 +249,7 @@ func (r *replica) value(key string, now []KeyValue, uid string) []byte {
 	return b
 }
 
-// restart stops the store, or takes its power away with a random part of what
-// was not synced.
+// restart stops the store, or simulates a power loss that keeps a random part of the unsynced data.
 func (r *replica) restart() {
 	r.t.Helper()
 	for _, other := range r.replicas {
@@ -276,7 +273,7 @@ func (r *replica) restart() {
 	}
 }
 
-// locks returns what there is of Leases, but for when they were renewed.
+// locks returns the Leases without their renewal times.
 func (r *replica) locks() map[string]*leaseObject {
 	r.t.Helper()
 	res, err := r.s.Range(r.t.Context(), RangeRequest{Key: []byte("/registry/leases/"), End: []byte("/registry/leases0")})
@@ -301,7 +298,7 @@ func (r *replica) compact() {
 	}
 }
 
-// begin has a replica begin anew on an empty disk, once another has all of it.
+// begin restarts a replica on an empty disk, once another replica has all its changes.
 func (r *replica) begin(from *replica) {
 	r.t.Helper()
 	r.say("%d begins anew with what %d has", r.id, from.id)
@@ -318,7 +315,7 @@ func (r *replica) begin(from *replica) {
 	}
 }
 
-// state returns what is the same on all replicas, by key.
+// state returns the content that must be equal on all replicas, by key.
 func (r *replica) state() map[string]string {
 	r.t.Helper()
 	all := map[string]string{}

@@ -4,8 +4,7 @@ import (
 	"context"
 )
 
-// request is one write on its way through the committer: a transaction, or
-// something of the store's own.
+// request is one unit of work for the committer: a transaction, or an internal function.
 type request struct {
 	txn      *Txn
 	prepared []prepared // for the operations of Then, and of Else after them; may be nil
@@ -13,8 +12,8 @@ type request struct {
 
 	res     TxnResult
 	err     error
-	hold    bool          // it changed what peers should have before it is answered
-	durable bool          // it is answered once it is on disk, seen or not
+	hold    bool // peers should have its changes before it is answered
+	durable bool // answer once it is on disk, even if it is not visible yet
 	done    chan struct{} // closed when the outcome is durable and visible
 }
 
@@ -52,8 +51,8 @@ func (s *Store) submit(ctx context.Context, r *request) error {
 	}
 }
 
-// submitWrite queues what changes the store in another way than a transaction. A
-// replica that follows a leader refuses it, and so does one that may lead no longer.
+// submitWrite queues a write that is not a transaction. It fails with [ErrFollower] on a follower,
+// and on a leader whose lease has expired.
 func (s *Store) submitWrite(ctx context.Context, do func(*committer, *batch) error) error {
 	return s.submit(ctx, &request{do: s.ifWritable(func(c *committer, b *batch) error {
 		if !c.leased() {

@@ -5,10 +5,10 @@ import (
 	"sync"
 )
 
-// shown tells those who wait for a revision that there are new ones.
+// visibleSignal wakes goroutines that wait for new revisions to become visible.
 type shown struct {
 	mu   sync.Mutex
-	next chan struct{} // closed when there is more to see; nil when nobody waits
+	next chan struct{} // closed when a batch becomes visible; nil if nobody waits
 }
 
 func (w *shown) fire() {
@@ -29,10 +29,10 @@ func (w *shown) wait() <-chan struct{} {
 	return w.next
 }
 
-// Shown returns a channel that is closed when readers see more than now.
+// Shown returns a channel that is closed when the next batch becomes visible.
 func (s *Store) Shown() <-chan struct{} { return s.shown.wait() }
 
-// Await waits until readers see a revision.
+// Await waits until a revision is visible.
 func (s *Store) Await(ctx context.Context, revision int64) error {
 	for {
 		more := s.shown.wait()

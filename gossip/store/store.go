@@ -23,60 +23,59 @@ import (
 type Store struct {
 	cfg   Config
 	db    *pebble.DB
-	fs    vfs.FS // the log is on
+	fs    vfs.FS // the file system that Pebble uses
 	cache *pebble.Cache
 	lock  *pebble.Lock
 	space *disk.Space
 	mark  *disk.Mark
-	base  crdt.Origin // the incarnation in the file ORIGIN
+	base  crdt.Origin // the origin in the file ORIGIN
 
 	options *pebble.Options
-	opened  time.Time     // by the local clock
-	started time.Duration // likewise, by Config.Uptime: who had the directory before has ended
-	reached time.Time     // the newest of the changes that were there then
+	opened  time.Time // when the store was opened, by the local clock
+	started time.Duration // the same by Config.Uptime; the previous process had ended by then
+	reached time.Time // timestamp of the newest change at that time
 
-	view   atomic.Pointer[view] // what is visible
-	logged atomic.Pointer[view] // what is on disk
-	fed    atomic.Pointer[view] // what followers get: some of it is on its way to the disk
-	unseen unconfirmed          // what is on disk and not visible yet
+	view   atomic.Pointer[view] // the visible state
+	logged atomic.Pointer[view] // the state on disk
+	fed    atomic.Pointer[view] // the state sent to followers; may not be on disk yet
+	unseen unconfirmed // batches that are on disk but not visible yet
 	recent *recent
 	cached cached
 	pins   pins
 	hub    *hub
 	lessor *lessor
 	holds  holds
-	stable atomic.Pointer[crdt.Vector] // what all members include
+	stable atomic.Pointer[crdt.Vector] // the changes that all members include
 	away   atomic.Int32                // an [Away]
 
-	leader    Leader // nil: nobody else takes writes
+	leader    Leader // nil: writes are never forwarded
 	shown     shown
-	syncing   atomic.Pointer[time.Time] // since when a batch is on its way to the disk; nil: none is
+	syncing   atomic.Pointer[time.Time] // start of the running sync, or nil
 	promised  atomic.Pointer[term.ID]
-	following atomic.Bool // a leader's history, so there are no writes of its own
+	following atomic.Bool // this replica follows a leader and rejects local writes
 
 	queue     chan *request
 	committer *committer    // owned by Run once it runs
-	idle      chan struct{} // holds a token while no batch is on its way to disk
+	idle      chan struct{} // holds a token while no batch is being synced
 
 	gate    sync.RWMutex // held for reading while the log is read
-	closing bool         // under gate: Close has been called
-	closed  bool         // under gate: the log is closed
+	closing bool // under dbMu: Close has been called
+	closed  bool // under dbMu: the log is closed
 
 	failure  chan struct{} // closed when the log can take no more writes
 	failOnce sync.Once
 	failErr  error // set before failure is closed
 
-	nudge   chan struct{} // compaction may have got something to do
+	nudge   chan struct{} // wakes the committer for compaction
 	stop    chan struct{} // closed by Close
 	stopped chan struct{} // closed when Run has returned
 	running atomic.Bool   // Run has been called
 }
 
-// Run serves writes until ctx ends, the store is closed or the log fails. It
-// owns the committer, the publisher and the lease expiry, and may be called
-// once. It returns nil when it was asked to end. When the log failed it returns
-// why; the process should end then, since the failed write may be stuck for
-// good with its goroutine.
+// Run serves writes until ctx ends, the store is closed or the log fails. It owns the committer,
+// the publisher and lease expiry, and may be called once. It returns nil when it is asked to stop.
+// If the log fails, it returns the cause. The process should then exit, because the goroutine of
+// the failed write may be stuck forever.
 func (s *Store) Run(ctx context.Context) error {
 	if err := s.start(); err != nil {
 		return err
@@ -177,7 +176,7 @@ func (s *Store) Close() error {
 // Revision returns the newest visible revision.
 func (s *Store) Revision() int64 { return s.view.Load().rev }
 
-// CompactRevision returns the revision before which the past is refused.
+// CompactRevision returns the oldest revision that can still be read.
 func (s *Store) CompactRevision() int64 { return s.view.Load().floor }
 
 // Size returns the bytes the store takes on disk.
@@ -218,7 +217,7 @@ func (s *Store) failed() bool {
 	}
 }
 
-// SetNode changes the node number that goes into revisions from now on.
+// SetNode changes the node number in future revisions.
 func (s *Store) SetNode(ctx context.Context, n crdt.NodeNumber) error {
 	return s.submit(ctx, &request{do: func(c *committer, _ *batch) error {
 		c.node = n

@@ -11,62 +11,61 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// Bounds of a frame: it ends with the record that reaches one of them.
+// Limits of a frame. It ends with the record that reaches one of them.
 const (
 	FrameBytes   = 1 << 20
 	frameRecords = 4096
 )
 
-// Frame is a piece of what a replica holds, on its way to a peer.
+// Frame is a group of records that a [Tail] sends to a peer.
 type Frame struct {
 	// Records are to be applied in order.
 	Records []*crdt.Record
-	// Vector is what a replica includes once it has applied the frames up to
-	// this one: upTo of [Store.Apply]. Nil within a cut.
+	// Vector is the version vector that the peer includes after applying the frames up to this one.
+	// Pass it to [Store.Apply] as upTo. It is nil within a snapshot.
 	Vector crdt.Vector
-	// Revision is the sender's; everything up to it has been sent, but for
-	// what the peer was known to have. Zero within a cut.
+	// Revision is the sender's revision up to which everything has been sent, except changes that
+	// the peer was known to have. It is zero within a snapshot.
 	Revision int64
-	// Cut marks a part of a cut but the last: the records are in no causal
-	// order until the cut is whole.
+	// Cut is set on all frames of a snapshot except the last. The records are not in causal order
+	// until the snapshot is complete.
 	Cut bool
 }
 
-// Tail streams to a peer what it lacks. Its methods but Acked belong to one
-// goroutine.
+// Tail streams the changes that a peer lacks. Only Acked is safe for concurrent use.
 type Tail struct {
-	// Delay says how long a change of an origin may wait for the peer to get it
-	// from elsewhere: see [Tail.Acked]. A change without delay takes those
-	// before it along. Nil for none. Set it before Next.
+	// Delay returns how long a change of an origin may wait, in case the peer gets it from another
+	// member; see [Tail.Acked]. A change without delay also flushes the changes before it. Nil
+	// means no delay. Set it before calling Next.
 	Delay func(crdt.Origin) time.Duration
 
 	store   *Store
 	merged  bool // see [Store.TailToMerge]
 	wake    chan struct{}
-	have    crdt.Vector   // what the peer includes once it has what Next returned
+	have    crdt.Vector // the peer's version vector once it has applied all returned frames
 	sent    crdt.Vector   // the last Frame.Vector
-	next    int64         // the history before it is done with
-	pending time.Time     // since when changes wait for their delay, zero for none
-	delayed time.Duration // how long they do
-	ownThen [2]crdt.Dot   // the store's own last changes when they were looked at
+	next    int64 // the history before this revision has been handled
+	pending time.Time // when the delay of the waiting changes began, zero for none
+	delayed time.Duration // the length of that delay
+	ownThen [2]crdt.Dot // the store's own last changes at the last scan
 	cut     *cut
 
 	mu      sync.Mutex
-	acked   crdt.Vector // what the peer said that it includes and have does not yet hold
-	waiting bool        // changes wait for what the peer says
+	acked   crdt.Vector // acknowledged by the peer and not yet merged into have
+	waiting bool // delayed changes wait for an acknowledgement
 }
 
-// Tail returns what have lacks: the history in this replica's order if it
-// reaches back far enough, else the newest state of each key as one cut; and
-// then what comes. It fails with [ErrForgotten] when have is not empty and
-// lacks a delete that is no longer remembered.
+// Tail returns a stream of the changes that the version vector have does not cover. It starts with
+// the retained history if that reaches back far enough, or else with a snapshot, and then sends new
+// changes. It fails with [ErrForgotten] if have is not empty and lacks a delete whose tombstone is
+// gone.
 func (s *Store) Tail(ctx context.Context, have crdt.Vector) (*Tail, error) {
 	return s.tail(ctx, have, false)
 }
 
-// TailToMerge is Tail for a replica that merges what it gets into a history which this
-// one then takes over. So it need not know of the deletes that are forgotten here: what
-// was deleted is what it says in the end.
+// TailToMerge is Tail for a peer that merges the changes into a history which this replica then
+// adopts. That peer does not need this replica's forgotten deletes, because its merged state
+// decides what is deleted.
 func (s *Store) TailToMerge(ctx context.Context, have crdt.Vector) (*Tail, error) {
 	return s.tail(ctx, have, true)
 }
@@ -90,7 +89,7 @@ func (s *Store) tail(ctx context.Context, have crdt.Vector, merged bool) (*Tail,
 	return t, nil
 }
 
-// Close lets go of what the tail holds.
+// Close releases the tail's resources.
 func (t *Tail) Close() {
 	h := t.store.hub
 	h.mu.Lock()
@@ -102,8 +101,8 @@ func (t *Tail) Close() {
 	}
 }
 
-// Acked tells the tail what the peer includes by now, so that it is not sent.
-// A frame from the peer says so as well as its acknowledgement.
+// Acked tells the tail which changes the peer includes by now, so that they are not sent. The
+// vector may come from the peer's acknowledgement or from one of its own frames.
 func (t *Tail) Acked(have crdt.Vector) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -123,10 +122,9 @@ func (t *Tail) signal() {
 	}
 }
 
-// Next returns the next frame, waiting for one. A frame holds at least one
-// record or news of the vector, and its records take about [FrameBytes] at
-// most. It fails with [ErrClosed] when the store closes, with [ErrForgotten]
-// when the peer has become too slow for what is remembered, and as ctx does.
+// Next waits for the next frame and returns it. A frame has at least one record or a newer vector,
+// and at most about [FrameBytes] of records. It fails with [ErrClosed] when the store closes, with
+// [ErrForgotten] if the peer is so slow that tombstones it needs are gone, and with ctx's error.
 func (t *Tail) Next(ctx context.Context) (Frame, error) {
 	for {
 		f, delay, err := t.poll()
@@ -142,8 +140,8 @@ func (t *Tail) Next(ctx context.Context) (Frame, error) {
 	}
 }
 
-// await notes that changes wait for what the peer says, unless it has said
-// something meanwhile.
+// awaitAck records that delayed changes wait for an acknowledgement. It returns false if one has
+// already arrived.
 func (t *Tail) await() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -151,8 +149,7 @@ func (t *Tail) await() bool {
 	return t.waiting
 }
 
-// poll returns the next frame, an empty one when there is none yet, and how
-// long one is delayed then.
+// poll returns the next frame. If none is ready, it returns an empty frame and the remaining delay.
 func (t *Tail) poll() (Frame, time.Duration, error) {
 	t.takeAcked()
 	v := t.store.view.Load()
@@ -169,7 +166,7 @@ func (t *Tail) poll() (Frame, time.Duration, error) {
 		case !errors.Is(err, errMissing):
 			return Frame{}, 0, fmt.Errorf("tail: %w", err)
 		}
-		// Compacted under the tail's eyes.
+		// The history was compacted during the read.
 		if err := t.beginCut(); err != nil {
 			return Frame{}, 0, err
 		}
@@ -184,11 +181,11 @@ func (t *Tail) takeAcked() {
 	t.waiting = false
 	if t.acked != nil {
 		t.have.Join(t.acked)
-		t.acked, t.delayed = nil, 0 // it may have got what waits
+		t.acked, t.delayed = nil, 0 // the peer may have the delayed changes now
 	}
 }
 
-// wait waits for news, or for as long as changes are delayed.
+// wait waits for a new change, an acknowledgement or the end of the delay.
 func (t *Tail) wait(ctx context.Context, delay time.Duration) error {
 	var after <-chan time.Time
 	if delay > 0 {
@@ -209,8 +206,8 @@ func (t *Tail) wait(ctx context.Context, delay time.Duration) error {
 	return nil
 }
 
-// sync makes sure that the peer can go on with the history of v, or begins a
-// cut.
+// sync checks that the peer can continue from v's retained history, and otherwise starts a
+// snapshot.
 func (t *Tail) sync(v *view) error {
 	switch {
 	case t.next > 0 && t.next >= v.floor:
@@ -223,26 +220,25 @@ func (t *Tail) sync(v *view) error {
 	return t.beginCut()
 }
 
-// misses reports whether the peer lacks deletes that v has forgotten, and must know them.
+// missedDeletes reports whether the peer lacks deletes that v has forgotten, and needs them.
 func (t *Tail) misses(v *view) bool {
 	return !t.merged && len(lasting(t.have)) > 0 && !t.have.Includes(v.forgotten)
 }
 
-// lacks reports whether the peer may lack what v includes.
+// lacks reports whether the peer may lack a change that v contains.
 func (t *Tail) lacks(v *version) bool { return v.joined || !t.have.Covers(v.dot) }
 
-// includes reports whether the peer has all of a record, which its dot alone
-// need not tell.
+// includes reports whether the peer has all changes in a record. For a merged record the dot alone
+// does not say that.
 func (t *Tail) includes(r *crdt.Record) bool {
 	return t.have.Covers(r.Dot) && (!r.Joined() || t.have.Includes(r.Seen()))
 }
 
-// window returns the next piece of history, without a vector when there is
-// none, and how long it is delayed then.
+// nextOfHistory returns the next frame of the retained history. If none is ready, it returns a
+// frame without a vector and the remaining delay.
 func (t *Tail) window(v *view) (Frame, time.Duration, error) {
-	// While changes wait, each that follows wakes the tail. Only the store's own
-	// are worth another look before what the peer says: those of others wait with
-	// the rest, for what is left of the delay.
+	// Every new change wakes the tail while changes are delayed. Only a local change needs another
+	// scan before the peer acknowledges. Other members' changes wait for the rest of the delay.
 	now, own := t.store.cfg.Now(), [2]crdt.Dot{v.claims.own, v.claims.memory}
 	if left := t.delayed - now.Sub(t.pending); !t.pending.IsZero() && own == t.ownThen && left > 0 {
 		return Frame{}, left, nil
@@ -284,15 +280,15 @@ func (t *Tail) window(v *view) (Frame, time.Duration, error) {
 	return f, 0, nil
 }
 
-// piece is what the history has next for a peer.
+// historyChunk is the next part of the history to send to a peer.
 type piece struct {
 	versions []*version
-	rev      int64         // the piece reaches to it
-	news     crdt.Vector   // what it adds to the vector, if it does not reach the end
-	delay    time.Duration // how long all of it may wait
+	rev      int64 // the chunk ends at this revision
+	news     crdt.Vector // its additions to the vector, if it ends before the view does
+	delay    time.Duration // how long the chunk may be delayed
 }
 
-// scan finds the changes that a peer lacks, up to the bounds of a frame.
+// scan finds the changes that the peer lacks, up to the limits of a frame.
 func (t *Tail) scan(v *view) piece {
 	p := piece{rev: v.rev, news: crdt.Vector{}}
 	if t.next <= 1 {
@@ -315,10 +311,10 @@ func (t *Tail) scan(v *view) piece {
 		it, i := v.find(e)
 		if i < 0 || it.between(i) {
 			p.rev = e.rev
-			continue // gone, so the peer has it; or nobody's change
+			continue // compacted, so the peer has it; or not a real change
 		}
 		if size >= FrameBytes || len(p.versions) >= frameRecords {
-			break // with all before it that is nothing to the peer
+			break // p.rev is past the earlier entries that the peer does not need
 		}
 		p.rev = e.rev
 		if own {
@@ -339,7 +335,7 @@ func (t *Tail) scan(v *view) piece {
 		p.rev = v.rev
 	}
 	if p.rev == v.rev {
-		return p // the claims say it all
+		return p // the caller uses the view's version vector
 	}
 	first := sort.Search(len(v.marks), func(i int) bool { return v.marks[i].rev >= t.next })
 	for _, m := range v.marks[first:] {

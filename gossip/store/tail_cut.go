@@ -10,16 +10,15 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// cut is the newest state of every key that a peer lacks, as of one view.
+// tailSnapshot is the newest state, in one view, of every key that a peer lacks.
 type cut struct {
 	view    *view
 	release func()
 	items   []*item
 }
 
-// beginCut gathers what the peer lacks: the keys that exist in the order they
-// came to be, so that what another object refers to is there before it, and
-// then the tombstones.
+// beginSnapshot collects the keys that the peer lacks. Existing keys come first, in order of
+// creation, so that an object arrives before the objects that refer to it. Tombstones follow.
 func (t *Tail) beginCut() error {
 	v, release, err := t.store.pinned(0)
 	if err != nil {
@@ -56,7 +55,7 @@ func compareBool(a, b bool) int {
 	return 1
 }
 
-// nextOfCut returns the next frame of the cut.
+// nextOfSnapshot returns the next frame of the snapshot.
 func (t *Tail) nextOfCut() (Frame, error) {
 	c := t.cut
 	f := Frame{Cut: true}
@@ -97,9 +96,8 @@ func (t *Tail) nextOfCut() (Frame, error) {
 	return f, nil
 }
 
-// newerRecord returns a newer state of a key than that of the cut, which is
-// gone. It returns nil for a tombstone that has been forgotten since the cut
-// began.
+// newerRecord returns a key's current record when the snapshot's version has been compacted. It
+// returns nil if the key's tombstone was removed after the snapshot began.
 func (t *Tail) newerRecord(it *item) (*crdt.Record, error) {
 	for last := it.newest(); ; {
 		v := t.store.view.Load()

@@ -63,8 +63,8 @@ func TestTailFollows(t *testing.T) {
 	}
 }
 
-// TestTailResumes: a peer that comes back gets what it missed, in order while
-// the history reaches back, as a cut beyond.
+// TestTailResumes: a returning peer gets the changes it missed, in order if the retained history
+// has them, and otherwise as a snapshot.
 func TestTailResumes(t *testing.T) {
 	for name, window := range map[string]int{"history": 10_000, "cut": 50} {
 		t.Run(name, func(t *testing.T) {
@@ -131,7 +131,7 @@ func TestFramesAreBounded(t *testing.T) {
 				}
 				b.hangUp(a) // what was not applied comes again
 				if window == 50 {
-					break // a cut begins anew
+					break // a snapshot starts again
 				}
 			}
 			if frames < 5 && window > 100 {
@@ -146,8 +146,8 @@ func TestFramesAreBounded(t *testing.T) {
 	}
 }
 
-// TestDelay: a change waits for the peer to get it from elsewhere, but not
-// longer than that, and not when a change that builds on it goes out.
+// TestDelay: a change waits for the peer to get it from another member, but no longer than the
+// delay, and not if a later change depends on it.
 func TestDelay(t *testing.T) {
 	c := newCluster(t, 1, 3, nil)
 	a, b, peer := c.replicas[0], c.replicas[1], c.replicas[2]
@@ -194,9 +194,9 @@ func TestTailEndsWithContext(t *testing.T) {
 	}
 }
 
-// TestTailReachesTheEnd: the frame that fills up says how far it reaches with what
-// follows and is nothing to the peer. Who wrote together with that waits for an
-// acknowledgement of all of it, and no other frame would bring one.
+// TestTailReachesTheEnd: a full frame's revision includes the following entries that the peer does
+// not need. Writers of the same batch wait for that revision to be acknowledged, and no other frame
+// would follow.
 func TestTailReachesTheEnd(t *testing.T) {
 	a, _ := pair(t, nil)
 	tail := tailOf(t, a.s)

@@ -9,16 +9,15 @@ import (
 	"github.com/mootkube/moot/gossip/store/disk"
 )
 
-// Damage to a file can cut the log short without a trace in the log itself.
-// Three things give it away. Every batch carries the [tally] of the log, so
-// that a table that went missing is noticed. A mark beside the log remembers
-// how far it reached, so that a missing end is noticed. And no file is deleted
-// before the log has been read and found whole.
+// File damage can remove changes from the log without any error from Pebble. There are three
+// safeguards. Every batch contains a [logSummary], which reveals a missing table. The mark file
+// records the log's last revision, which reveals a missing end. And no file is deleted until the
+// log has been read and found complete.
 
-// tally is what the log holds: it is part of every batch.
+// logSummary describes the log's content. Every batch with durable changes updates it.
 type tally struct {
-	rev     int64 // the newest change that was put in
-	records int64 // changes put in and not removed again
+	rev     int64 // the newest change written
+	records int64 // number of changes in the log
 }
 
 func encodeTally(t tally) []byte {
@@ -36,7 +35,7 @@ func decodeTally(b []byte) (tally, error) {
 	}, nil
 }
 
-// checkWhole compares what was read from the log with what must be there.
+// checkComplete compares the records that were read with the summary and the mark.
 func (l *loader) checkWhole(cfg Config, db *pebble.DB, marked int64) (tally, error) {
 	b, err := getBytes(db, tallyKey)
 	if err != nil {

@@ -8,24 +8,23 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// eventTombstoneKeep bounds how long deletes of Events are remembered: there
-// are many, and one that is missed runs out on its own.
+// eventTombstoneKeep limits how long tombstones of Events are kept. There are many, and an Event
+// whose delete was missed expires anyway.
 const eventTombstoneKeep = 10 * time.Minute
 
-// tombstones are the tombstones of replicated keys, which stay in the index and
-// the log until all members have them, or until they are old and no member is away that
-// may need them.
+// tombstones queues the tombstones of replicated keys for removal. A tombstone stays in the index
+// and the log until all members have it, or until it is old and no absent member may need it.
 //
-// One queue a class, oldest first, and one for those of Leases that a start found on
-// disk; some have been replaced since. The oldest that must stay holds up those
-// behind it. Those that are of changes which are not included wait apart until more
-// is, and so do those that a member which is away may need until it is back.
+// There is one queue per class, oldest first, and one for tombstones of Leases that were recovered
+// from disk. Some entries have been replaced since. The oldest entry that must stay blocks its
+// queue. Two kinds wait separately: uncovered holds tombstones of changes that the version vector
+// does not cover yet, and forAbsent holds those that an absent member may need.
 type tombstones struct {
 	durable, memory, events, recovered, unfinished, awaited []tombstone
 
-	stable *crdt.Vector // when awaited was looked at
+	stable *crdt.Vector // the value when forAbsent was last requeued
 	away   Away
-	known  crdt.Stamp // members that are away have not heard of what was created after it
+	known  crdt.Stamp // absent members do not know objects created after this time
 }
 
 type tombstone struct {
@@ -44,15 +43,15 @@ func (g *tombstones) add(it tombstone, cls class) {
 	}
 }
 
-// finish has those that waited looked at again.
+// requeueUncovered queues the uncovered tombstones for another check.
 func (g *tombstones) finish() {
 	g.durable = append(g.durable, g.unfinished...)
 	g.unfinished = nil
 	g.sort()
 }
 
-// awake has those that are awaited looked at again when more members have more. Newest is
-// the stamp of the newest change.
+// requeueForAbsent queues the tombstones kept for absent members for another check if stable or
+// away has changed. newest is the timestamp of the newest change.
 func (g *tombstones) awake(stable *crdt.Vector, away Away, newest crdt.Stamp) {
 	if stable == g.stable && away == g.away {
 		return
@@ -74,41 +73,41 @@ func (g *tombstones) sort() {
 	}
 }
 
-// SetStable says which changes all known members include: their tombstones may
-// go. A node without peers passes a vector that covers all of its own.
+// SetStable sets the changes that all known members include. Their tombstones may be removed. A
+// node without peers passes a vector that covers all its own changes.
 func (s *Store) SetStable(v crdt.Vector) {
 	v = v.Clone()
 	s.stable.Store(&v)
 	s.nudgeCommitter()
 }
 
-// Away says whether members are away.
+// Away says whether members are absent.
 type Away int32
 
-// What is deleted is remembered until the members that may know of it are back: else it
-// would come back with them.
+// A tombstone is kept until the absent members that may know the object are back. Otherwise the
+// object would come back with them.
 const (
-	JustAway   Away = iota // some are, who may have heard of what is created now
-	LongAway               // some are, who will not hear of what is created from now on
-	NobodyAway             // all have what this replica has, or are about to
+	JustAway   Away = iota // some are absent and may still learn of new objects
+	LongAway // some are absent and will not learn of new objects
+	NobodyAway // all members are up to date, or about to be
 )
 
-// SetAway says whether members are away. A store that is not told remembers all deletes
-// as if some were.
+// SetAway says whether members are absent. Until it is called, the store assumes [JustAway] and
+// keeps all tombstones that a member may lack.
 func (s *Store) SetAway(a Away) {
 	if Away(s.away.Swap(int32(a))) != a {
 		s.nudgeCommitter()
 	}
 }
 
-// forgetBatch is the number of tombstones looked at in one go.
+// purgeBatch is the number of tombstones checked per queue in one call.
 const forgetBatch = 2048
 
-// forget forgets the tombstones that nobody needs, some at a time.
+// purgeTombstones removes a limited number of tombstones that nobody needs.
 func (c *committer) forget() {
 	now := c.store.cfg.Now()
 	if checkClock(now) != nil {
-		return // it says nothing of their age
+		return // their age is unknown
 	}
 	n := c.head.items.Len()
 	g, keep := &c.tombstones, c.store.cfg.TombstoneKeep
@@ -120,12 +119,13 @@ func (c *committer) forget() {
 	c.stale = c.stale || c.head.items.Len() < n
 }
 
-// forgetOf forgets tombstones from the front of the queue: those that all peers
-// have, and those from before old. It returns the rest.
+// purgeQueue removes tombstones from the front of the queue if all peers have them or they are from
+// before old. It returns the rest of the queue.
 func (c *committer) forgetOf(queue []tombstone, old time.Time) []tombstone {
 	trimmed := min(c.store.pins.past(), c.head.floor)
 	if history := c.head.history; len(history) > 0 {
-		// It is trimmed in steps. A peer that goes on with it must find the delete.
+		// The history is trimmed in steps. A peer that continues from it must still find the
+		// delete.
 		trimmed = min(trimmed, history[0].rev)
 	}
 	forgotten := c.head.forgotten
@@ -167,15 +167,16 @@ func (c *committer) forgetOf(queue []tombstone, old time.Time) []tombstone {
 		}
 		queue = queue[1:]
 	}
-	// What is forgotten must be on disk before what said it goes.
+	// Set this first: the vector must reach the disk no later than the removal of the tombstones.
 	c.head.forgotten = forgotten
 	c.collect(garbage)
 	c.dropHolders(keys)
 	return queue
 }
 
-// awaited reports whether a member that is away may know what a tombstone is of, or else
-// whether those that are away have never heard of it.
+// neededByAbsent reports whether an absent member may know the deleted object (needed), or whether
+// the absent members cannot know it (unknown). Both are false if nobody is absent or lacked is
+// false.
 func (c *committer) awaited(v *version, lacked bool) (awaited, unheard bool) {
 	g := &c.tombstones
 	if g.away == NobodyAway || !lacked {
@@ -185,7 +186,7 @@ func (c *committer) awaited(v *version, lacked bool) (awaited, unheard bool) {
 	return known, !known
 }
 
-// seen returns the changes that a peer must have to know of a tombstone, and
+// tombstoneVector returns the changes that a peer must have to know the tombstone, and reports
 // whether all peers have them.
 func (c *committer) seen(key []byte, v *version) (crdt.Vector, bool) {
 	seen := crdt.Vector{v.dot.Origin: v.dot.Seq}
@@ -196,11 +197,10 @@ func (c *committer) seen(key []byte, v *version) (crdt.Vector, bool) {
 	return seen, stable != nil && stable.Includes(seen)
 }
 
-// unfinished reports whether a tombstone is of changes that this replica has and does
-// not include. Their origin may have been lost in the middle of a frame, and then
-// nobody ever will. Noted as forgotten they would have all refuse each other; not
-// noted, or noted in part, a replica that was away would bring back what was deleted.
-// Seen are the changes that a peer must include to know of the tombstone.
+// isUncovered reports whether a tombstone contains changes that the version vector does not cover.
+// If their origin was lost in the middle of a frame, no vector will ever cover them. Recording them
+// as forgotten would make all members reject each other. Recording none or only some would let an
+// absent replica bring the deleted object back. seen is the result of tombstoneVector.
 func (c *committer) unfinished(key []byte, v *version, seen crdt.Vector) bool {
 	cl := &c.head.claims
 	return !cl.includes(seen) || len(c.head.beyond) > 0 && !cl.includes(lasting(c.held(key, v).Seen()))

@@ -10,12 +10,12 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// Txn evaluates the guards of t against the newest state and applies one of
-// its branches. It returns once the outcome is durable and visible. The store
-// keeps the slices of t; they must not change any more.
+// Txn evaluates the conditions of t against the newest state and applies one branch. It returns
+// once the result is durable and visible. The store keeps t's slices, so the caller must not modify
+// them afterwards.
 //
-// When ctx ends first, or the error is none of this package's, the
-// transaction may or may not have happened.
+// If ctx ends first, or the error is not one of this package's, the transaction may or may not have
+// been applied.
 func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	if err := s.checkTxn(&t); err != nil {
 		return TxnResult{}, err
@@ -55,7 +55,7 @@ func (t *Txn) readOnly() bool {
 	return true
 }
 
-// checkTxn refuses what no state of the store could make right.
+// checkTxn rejects transactions that are invalid in every state of the store.
 func (s *Store) checkTxn(t *Txn) error {
 	size := 0
 	for i := range t.If {
@@ -148,7 +148,7 @@ func (t *Txn) branch(ok bool) []Op {
 	return t.Else
 }
 
-// compare reports whether all guards hold.
+// compare reports whether all conditions are true.
 func (s *Store) compare(v *view, guards []Compare) (bool, error) {
 	for i := range guards {
 		g := &guards[i]
@@ -226,7 +226,7 @@ func (c *committer) txn(b *batch, r *request) (TxnResult, error) {
 	if len(ops) > 0 {
 		res.Results = make([]OpResult, len(ops))
 	}
-	first := 0 // of the branch in what is prepared
+	first := 0 // index of the branch's first operation in r.prepared
 	if !ok {
 		first = len(t.Then)
 	}
@@ -235,15 +235,15 @@ func (c *committer) txn(b *batch, r *request) (TxnResult, error) {
 		if r.prepared != nil {
 			p = &r.prepared[first+i]
 		}
-		// An error past the checks is one of reading: the change stands.
+		// After the checks only reads can fail. The change is applied anyway.
 		err = errors.Join(err, c.apply(b, &ops[i], p, &res.Results[i]))
 	}
 	res.Revision = c.head.rev
 	return res, err
 }
 
-// checkBranch refuses what the present state does not allow. It returns the
-// operations with present values and leases filled in where they are kept.
+// checkBranch rejects operations that the current state does not allow. It returns the operations
+// with the current value or lease filled in for IgnoreValue and IgnoreLease.
 func (c *committer) checkBranch(ops []Op) ([]Op, error) {
 	copied := false
 	var puts, deletes bool // on disk
@@ -282,8 +282,8 @@ func (c *committer) checkBranch(ops []Op) ([]Op, error) {
 	return ops, nil
 }
 
-// checkSpace refuses what the disk has no room for. Deletes may use more of the
-// reserve than puts: they are the way out.
+// checkSpace rejects writes if the disk is too full. Deletes need less free space than puts,
+// because they are how users free space.
 func (c *committer) checkSpace(puts, deletes bool) error {
 	if puts {
 		return c.space()
@@ -294,7 +294,7 @@ func (c *committer) checkSpace(puts, deletes bool) error {
 	return nil
 }
 
-// keepPresent fills in the value or the lease that a put keeps.
+// fillIgnored fills in the current value or lease for IgnoreValue and IgnoreLease.
 func (c *committer) keepPresent(op *Op) error {
 	alive, _ := c.head.get(op.Key)
 	if alive == nil {

@@ -7,16 +7,16 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// unconfirmed holds batches that are on disk back until their revision is confirmed: until
-// another member of the term has them, too. What nobody else has may be lost with this
-// node, so nobody may have seen it. Batches are shown in order.
+// unconfirmed delays batches that are on disk until they are confirmed, which means that another
+// member of the term has them too. A change that only this node has may be lost with the node, so
+// nobody may see it. Batches become visible in order.
 //
-// It is open while this replica is part of no term.
+// Outside a term, batches pass without delay.
 type unconfirmed struct {
 	show func(*batch)
 
 	mu        sync.Mutex
-	term      term.ID // zero: open
+	term      term.ID // zero: no confirmation is needed
 	confirmed int64
 	waiting   []*batch
 	counts    Confirmed
@@ -35,7 +35,7 @@ func (s *Store) Confirmed() Confirmed {
 	return s.unseen.counts
 }
 
-// pass shows the batch, now or later.
+// add makes the batch visible as soon as it is confirmed.
 func (u *unconfirmed) pass(b *batch) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -43,7 +43,7 @@ func (u *unconfirmed) pass(b *batch) {
 	u.showLocked()
 }
 
-// confirm shows what waits up to a revision, if the term is still the one meant.
+// confirm makes the waiting batches up to revision visible if id is still the current term.
 func (u *unconfirmed) confirm(id term.ID, revision int64) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -53,8 +53,8 @@ func (u *unconfirmed) confirm(id term.ID, revision int64) {
 	}
 }
 
-// begin begins a term: nothing beyond shown is confirmed in it. Abandon drops what
-// waits, which is not part of the term's history.
+// begin starts a term in which nothing after the visible revision is confirmed yet. If abandon is
+// set, the waiting batches are not part of the term's history and are dropped.
 func (u *unconfirmed) begin(id term.ID, shown int64, abandon bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -85,6 +85,6 @@ func (u *unconfirmed) showLocked() {
 	}
 }
 
-// Confirm says that members of a term have all up to a revision on disk, enough of
-// them for it to count. It does nothing when another term has begun.
+// Confirm says that enough members of the term have all changes up to revision on disk. It does
+// nothing if another term has started.
 func (s *Store) Confirm(id term.ID, revision int64) { s.unseen.confirm(id, revision) }

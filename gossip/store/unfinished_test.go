@@ -10,7 +10,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// partOf gives to the first changes of what from has for it, and no end of the frame.
+// partOf applies the first n changes that from has for r, without the frame's vector.
 func (r *replica) partOf(from *replica, n int) []*crdt.Record {
 	r.t.Helper()
 	f, _, err := r.tail(from).poll()
@@ -24,7 +24,7 @@ func (r *replica) partOf(from *replica, n int) []*crdt.Record {
 	return f.Records[:n]
 }
 
-// exchange has two replicas tell each other all, on new streams.
+// exchange makes two replicas exchange all their changes over new tails.
 func exchange(a, b *replica) {
 	a.t.Helper()
 	a.hangUp(b)
@@ -44,8 +44,8 @@ func (c *cluster) lose(r *replica) {
 	c.replicas = slices.DeleteFunc(slices.Clone(c.replicas), func(other *replica) bool { return other == r })
 }
 
-// TestBeyond: what a replica has of a frame that has not come to its end it does
-// not include, but it says so to whoever wrote it.
+// TestBeyond: the version vector does not cover the changes of an incomplete frame, but Beyond
+// reports them.
 func TestBeyond(t *testing.T) {
 	a, b := pair(t, nil)
 	own := a.s.Origin()
@@ -63,9 +63,9 @@ func TestBeyond(t *testing.T) {
 	}
 }
 
-// TestForgottenOfOneThatIsGone: a node is lost for good while a part of what it sent
-// has come. What it had no time to say that it was all of is here, can be deleted and
-// forgotten, and keeps no replica from another.
+// TestUncoveredChangesOfLostNode: a node is lost forever in the middle of a frame. Its changes stay
+// without a vector that covers them. They can be deleted and forgotten, and replicas still accept
+// each other.
 func TestForgottenOfOneThatIsGone(t *testing.T) {
 	var ahead atomic.Int64
 	c := newCluster(t, 1, 3, later(&ahead))
@@ -96,8 +96,8 @@ func TestForgottenOfOneThatIsGone(t *testing.T) {
 	}
 }
 
-// TestDeleteOfOneThatIsGone: what came of a node's last frame is a delete. It is not
-// forgotten before one that was away hears of it.
+// TestUncoveredDeleteOfLostNode: a lost node's incomplete last frame contains a delete. It is not
+// forgotten before an absent replica learns of it.
 func TestDeleteOfOneThatIsGone(t *testing.T) {
 	var ahead atomic.Int64
 	c := newCluster(t, 1, 3, later(&ahead))
@@ -114,8 +114,8 @@ func TestDeleteOfOneThatIsGone(t *testing.T) {
 	c.gone("/registry/x/k")
 }
 
-// TestObjectOfOneThatIsGone: what came of a node's last frame is an object. It is
-// deleted, and one that was away does not bring it back.
+// TestUncoveredObjectOfLostNode: a lost node's incomplete last frame contains an object. It is
+// deleted, and an absent replica does not bring it back.
 func TestObjectOfOneThatIsGone(t *testing.T) {
 	var ahead atomic.Int64
 	c := newCluster(t, 1, 3, later(&ahead))
@@ -134,8 +134,8 @@ func TestObjectOfOneThatIsGone(t *testing.T) {
 	c.gone("/registry/x/k")
 }
 
-// TestFinishedAfterAll: a node comes back after a day in the middle of a frame. The
-// tombstones of what had come of it are then like any others.
+// TestUncoveredUntilNodeReturns: a node that was lost in the middle of a frame returns after a day.
+// The tombstones of its changes are then handled like any others.
 func TestFinishedAfterAll(t *testing.T) {
 	var ahead atomic.Int64
 	a, b := pair(t, later(&ahead))
@@ -152,7 +152,7 @@ func TestFinishedAfterAll(t *testing.T) {
 	b.forget(0)
 }
 
-// TestNothingIsBeyondOnOnesOwn: what no peer gets is not beyond what is included.
+// TestLocalKeysAreNotBeyond: Beyond does not report keys that are not replicated.
 func TestNothingIsBeyondOnOnesOwn(t *testing.T) {
 	cfg := testConfig(t)
 	s, stop := start(t, cfg)
@@ -178,8 +178,8 @@ func (c *cluster) gone(key string) {
 	}
 }
 
-// TestBeyondUnderAnotherDot: a change that nobody includes is in the state of an
-// object under a later change of another node's, which is passed on, or read again.
+// TestBeyondUnderAnotherDot: an uncovered change is hidden in an object's state under another
+// node's later change, which is then forwarded or loaded again.
 func TestBeyondUnderAnotherDot(t *testing.T) {
 	c := newCluster(t, 1, 3, nil)
 	a, b, d := c.replicas[0], c.replicas[1], c.replicas[2]

@@ -6,8 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sinceBoot returns how long ago the machine was booted, the time that it was suspended
-// included.
+// sinceBoot returns the time since the machine booted, including time spent suspended.
 func sinceBoot() (time.Duration, bool) {
 	var ts unix.Timespec
 	err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts)

@@ -16,7 +16,7 @@ import (
 // errMissing: the log does not hold the revision any more.
 var errMissing = errors.New("revision is not in the log")
 
-// held returns the change that made v if it is in memory, nil otherwise.
+// recordInMemory returns v's record if it is in memory, or nil.
 func (s *Store) held(v *version) *crdt.Record {
 	if v.rec != nil {
 		return v.rec
@@ -24,8 +24,7 @@ func (s *Store) held(v *version) *crdt.Record {
 	return s.recent.get(v.rev)
 }
 
-// record returns the change that made v. It fails with errMissing when it has
-// been compacted away meanwhile.
+// record returns v's record. It fails with errMissing if the record has been compacted.
 func (s *Store) record(v *version) (*crdt.Record, error) {
 	if r := s.held(v); r != nil {
 		return r, nil
@@ -53,7 +52,7 @@ func damagedRevision(rev int64, err error) error {
 	return fmt.Errorf("read revision %d: %w: %s", rev, ErrDamaged, disk.OneLine(err.Error()))
 }
 
-// value returns what the key of v held then.
+// value returns v's value.
 func (s *Store) value(v *version) ([]byte, error) {
 	if r := s.held(v); r != nil {
 		return r.Value, nil
@@ -111,8 +110,8 @@ func (s *Store) keyValues(found []selected, keysOnly bool) ([]KeyValue, error) {
 	return kvs, nil
 }
 
-// scanFrom is the number of values from which on one pass over the log in its own order is
-// quicker than a look-up each.
+// scanFrom is the number of values from which one sequential pass over the log is faster than
+// separate lookups.
 const scanFrom = 4
 
 // readValues reads the values of the listed entries of kvs from the log.
@@ -201,9 +200,8 @@ func seekRecord(iter *pebble.Iterator, rev int64) (*crdt.Record, error) {
 	return r, nil
 }
 
-// records returns the changes that made the versions, nil for those that have
-// been compacted away meanwhile. What is on disk is read in the order of the
-// log.
+// records returns the versions' records, with nil for compacted ones. It reads from disk in log
+// order.
 func (s *Store) records(versions []*version) ([]*crdt.Record, error) {
 	all := make([]*crdt.Record, len(versions))
 	var absent []int

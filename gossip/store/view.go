@@ -6,34 +6,34 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// entry is one change in the history, the newest of which are the last.
+// entry is one change in the retained history.
 type entry struct {
 	rev        int64
 	dot        crdt.Dot
 	size       int32
-	memory     bool // only memory holds it
+	memory     bool // the change is memory-only
 	replicated bool
-	joined     bool // as of the version
+	joined     bool // see version.joined
 	key        []byte
 }
 
-// view is the state at one revision. It is immutable and may be read without
-// a lock for as long as one likes, though values behind the floor go away.
+// view is the state at one revision. It is immutable and can be read without a lock for any length
+// of time, but compaction may remove its values from disk.
 type view struct {
 	items   *tree
 	history []entry // changes at or after the floor, in order of revision
 	rev     int64   // the newest revision
 	floor   int64   // reads before it are refused
-	boot    int64   // keys kept in memory have no past before it
+	boot    int64 // memory-only keys have no history before this revision
 
-	claims        claims      // the changes included
-	marks         []mark      // how the claims on peers' changes grew along the history
-	past          crdt.Vector // includes the changes that history tells of no more; immutable
-	forgotten     crdt.Vector // includes the deletes that are forgotten; immutable
-	beyond        crdt.Vector // changes that are here and not included; immutable
+	claims        claims // the changes that this view includes
+	marks         []mark // where in the history peers' entries were added to it
+	past          crdt.Vector // covers the changes that left the retained history; immutable
+	forgotten     crdt.Vector // covers the deletes whose tombstones are gone; immutable
+	beyond        crdt.Vector // changes that are present but not covered by included; immutable
 	digest        Digest
 	shared        shared
-	lastForgotten int64 // newest revision of a delete that is forgotten
+	lastForgotten int64 // newest revision of a delete whose tombstone is gone
 }
 
 // scan calls fn with each key of the range that exists at rev, in key order,
@@ -87,8 +87,8 @@ func (v *view) since(rev int64) []entry {
 	return v.history[i:]
 }
 
-// find returns the version that an entry of the history is about as an item
-// and a position in it, -1 when it is gone.
+// find returns the item and the version index for a history entry. The index is -1 if the version
+// is gone.
 func (v *view) find(e entry) (*item, int) {
 	it, ok := v.items.Get(&item{key: e.key})
 	if !ok {

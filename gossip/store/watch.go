@@ -12,14 +12,14 @@ import (
 // change is one committed change on its way to the watchers.
 type change struct {
 	rec  *crdt.Record
-	prev *version // what it replaced, nil for a create
+	prev *version // the replaced version, nil for a create
 
 	once   sync.Once
 	prevKV *KeyValue
 }
 
-// event returns the change as watchers see it. What it replaced is read once,
-// by the first watcher that wants it.
+// event returns the change as an Event. The first watcher that needs the previous value reads it
+// for all.
 func (c *change) event(s *Store) Event {
 	c.once.Do(func() {
 		if c.prev != nil {
@@ -47,7 +47,7 @@ func (s *Store) prevKV(key []byte, v *version) *KeyValue {
 	kv, err := s.keyValue(key, v)
 	if err != nil {
 		if !errors.Is(err, errMissing) && !errors.Is(err, ErrClosed) {
-			s.cfg.Log.Warn("previous value is unknown", "err", err)
+			s.cfg.Log.Warn("cannot read the previous value for a watch event", "err", err)
 		}
 		return nil
 	}
@@ -57,7 +57,7 @@ func (s *Store) prevKV(key []byte, v *version) *KeyValue {
 // hub hands committed changes to the watchers that keep up.
 type hub struct {
 	mu       sync.Mutex
-	rev      int64 // everything up to it has been handed out
+	rev      int64 // all changes up to this revision have been distributed
 	watchers map[*Watcher]struct{}
 	tails    map[*Tail]struct{}
 	feeds    map[*Feed]struct{}
@@ -68,14 +68,14 @@ func newHub() *hub {
 	return &hub{watchers: make(map[*Watcher]struct{}), tails: make(map[*Tail]struct{}), feeds: make(map[*Feed]struct{})}
 }
 
-// tailed reports whether a peer tails the store.
+// hasPeers reports whether a tail or a feed is open.
 func (h *hub) tailed() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.tails)+len(h.feeds) > 0
 }
 
-// end ends the watchers there are.
+// end ends all current watchers.
 func (h *hub) end(why error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -115,22 +115,21 @@ func (h *hub) close() {
 	}
 }
 
-// Watcher delivers the changes of a range of keys in order of revision, none
-// left out and none twice. A reader that is slow costs a bounded queue; beyond
-// it the changes are read back from history, and should they be compacted
-// before that, the watcher ends with [ErrCompacted].
+// Watcher delivers the changes of a key range in revision order, each exactly once. A slow reader
+// uses a bounded queue. When that is full, the watcher reads from the retained history instead. If
+// the changes have been compacted by then, it ends with [ErrCompacted].
 type Watcher struct {
 	store    *Store
 	key, end []byte
 	events   chan Batch
-	wake     chan struct{} // the queue or the wish for progress has changed
+	wake     chan struct{} // the queue has changed or progress was requested
 	done     chan struct{} // closed when its goroutine is gone
 	quit     chan struct{} // closed to end it
 	quitOnce sync.Once
 	err      error // why it ended, set before quit is closed
 
-	next int64 // first revision not delivered; its goroutine's own
-	sent int64 // last Batch.Revision; its goroutine's own
+	next int64 // first undelivered revision; owned by the watcher's goroutine
+	sent int64 // last Batch.Revision; owned by the watcher's goroutine
 
 	// Under hub.mu:
 	live     bool // fed by the publisher, not reading history
@@ -177,13 +176,12 @@ func (s *Store) Watch(ctx context.Context, req WatchRequest) (*Watcher, error) {
 	return w, nil
 }
 
-// Events returns the channel that delivers. It is closed when the watcher has
-// ended; [Watcher.Err] says why.
+// Events returns the channel of batches. It is closed when the watcher ends; [Watcher.Err] says
+// why.
 func (w *Watcher) Events() <-chan Batch { return w.events }
 
-// Progress asks for a batch without events that says how far the watcher has
-// come. It is delivered in order: after all changes up to its revision.
-// Several requests may share one answer.
+// Progress requests a batch without events that reports the watcher's revision. It is delivered
+// after all changes up to that revision. Several requests may share one batch.
 func (w *Watcher) Progress() {
 	h := w.store.hub
 	h.mu.Lock()
@@ -232,7 +230,7 @@ func (w *Watcher) offerLocked(changes []*change) {
 		}
 		size := len(c.rec.Key) + len(c.rec.Value)
 		if len(w.queue) >= cfg.WatchEvents || len(w.queue) > 0 && w.bytes+size > cfg.WatchBytes {
-			w.live = false // it reads on from history after the queue
+			w.live = false // continue from the history after the queue
 			break
 		}
 		w.queue = append(w.queue, c)
@@ -268,7 +266,7 @@ func (w *Watcher) run(ctx context.Context) {
 	}
 }
 
-// step delivers what is queued, or what history has next, or waits.
+// step delivers the queued changes or the next part of the history, or waits.
 func (w *Watcher) step() error {
 	h := w.store.hub
 	h.mu.Lock()
@@ -340,11 +338,11 @@ func (w *Watcher) catchUp() error {
 	return nil
 }
 
-// pastScan bounds the history looked at in one go.
+// maxHistoryScan limits the history entries that one readHistory call examines.
 const pastScan = 20_000
 
-// past reads history from a revision on, up to the bounds of one batch. All
-// changes of the range up to upTo are in events.
+// readHistory reads the history from a revision on, up to the limits of one batch. events contains
+// all changes of the range up to upTo.
 func (s *Store) past(v *view, w *Watcher, from int64) (events []Event, upTo int64, err error) {
 	size := 0
 	for i, e := range v.since(from) {
@@ -371,8 +369,7 @@ func (s *Store) past(v *view, w *Watcher, from int64) (events []Event, upTo int6
 	return events, v.rev, nil
 }
 
-// pastEvent returns the event of an entry of the history, false for one that
-// watchers do not see.
+// historyEvent returns the event for a history entry, or false if watchers do not see it.
 func (s *Store) pastEvent(v *view, e entry) (Event, bool, error) {
 	it, i := v.find(e)
 	if i < 0 {

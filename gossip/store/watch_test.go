@@ -17,8 +17,8 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// TestSlowWatcher: a reader that stalls through a storm costs nothing but
-// reading history, and misses nothing.
+// TestSlowWatcher: a reader that stalls during heavy writing catches up from the history and misses
+// nothing.
 func TestSlowWatcher(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
@@ -61,7 +61,7 @@ func TestSlowWatcher(t *testing.T) {
 	}
 }
 
-// TestWatcherFallsBehind: a reader that stalls beyond the window is told.
+// TestWatcherFallsBehind: a reader that falls behind the retained history gets ErrCompacted.
 func TestWatcherFallsBehind(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
@@ -99,8 +99,8 @@ func TestWatcherFallsBehind(t *testing.T) {
 	}
 }
 
-// TestHistoryBytes: big values fill the window sooner, and what leaves it
-// leaves the disk.
+// TestHistoryBytes: large values fill the retained history sooner, and compacted versions are
+// removed from disk.
 func TestHistoryBytes(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
@@ -133,7 +133,7 @@ func TestHistoryBytes(t *testing.T) {
 	}
 }
 
-// TestHistoryMemory: what only memory holds has a bound of its own.
+// TestHistoryMemory: memory-only changes have a separate limit.
 func TestHistoryMemory(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
@@ -173,8 +173,7 @@ func logEntries(t *testing.T, s *Store) int {
 	return n
 }
 
-// TestStreamHoldsItsView: compaction and writes do not disturb a read under
-// way.
+// TestStreamKeepsItsView: compaction and writes do not affect a running read.
 func TestStreamHoldsItsView(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
@@ -213,8 +212,8 @@ func TestStreamHoldsItsView(t *testing.T) {
 	eventually(t, "compaction goes on after the read", func() bool { return logEntries(t, s) == n+1 })
 }
 
-// TestProgressInOrder asks for progress all through a storm: a batch up to a
-// revision must be the last to tell of changes up to it.
+// TestProgressInOrder requests progress during heavy writing. After a batch with a revision, no
+// change up to that revision may follow.
 func TestProgressInOrder(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.WatchEvents = 20

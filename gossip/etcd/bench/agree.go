@@ -12,8 +12,8 @@ import (
 
 const agreeWait = time.Minute
 
-// agree waits until all members of a side hold the same objects: what is fast
-// has to be right, too.
+// agree waits until all members of a server have the same objects, so that a fast result is also a
+// correct one.
 func (v *server) agree(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, agreeWait)
 	defer cancel()
@@ -39,7 +39,7 @@ func (v *server) agree(ctx context.Context) error {
 	}
 }
 
-// contents returns a hash of all keys and values that a member itself holds.
+// contents returns a hash of a member's local keys and values.
 func contents(ctx context.Context, socket string) (sum [sha256.Size]byte, err error) {
 	conn, err := dial(socket)
 	if err != nil {

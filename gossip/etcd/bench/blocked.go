@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc"
 )
 
-// event is what happens to a cluster while it is written to.
+// event is a disruption of a cluster during writes.
 type event struct {
 	name   string
 	leader bool                 // it happens to the leader, else to a follower
@@ -27,25 +27,24 @@ var events = []event{
 	{"a follower is killed", false, (*process).kill},
 }
 
-// kill ends a member as a crash does.
+// kill ends a member as a crash would.
 func (p *process) kill() error {
 	if err := p.cmd.Process.Kill(); err != nil {
 		return err
 	}
-	_ = p.cmd.Wait() // which says that it was killed
+	_ = p.cmd.Wait() // reports the kill
 	return nil
 }
 
 const (
 	writeEvery = 10 * time.Millisecond
-	steadyFor  = 3 * time.Second // without another term
-	watchFor   = 5 * time.Second // after the event, at the least
+	steadyFor  = 3 * time.Second // time without a new term
+	watchFor   = 5 * time.Second // minimum time to observe after the event
 	settleWait = 2 * time.Minute
-	answerWait = 15 * time.Second // for an answer, whatever it is
+	answerWait = 15 * time.Second // timeout for a response or an error
 )
 
-// compareBlocked prints for how long writes through a member that stays are not
-// answered when another goes.
+// compareBlocked prints how long writes through one member stall when another member stops.
 func compareBlocked(ctx context.Context, s settings) (err error) {
 	var servers []*server
 	defer func() {
@@ -96,9 +95,8 @@ func spread(all []time.Duration) string {
 	return fmt.Sprintf("**%v** (%v to %v)", round(median(all)), round(all[0]), round(all[len(all)-1]))
 }
 
-// without has something happen to a member while writes go through another, and
-// returns the longest time in which none was answered and how many failed. Then it
-// brings the member back.
+// without applies an event to one member while writes go through another. It returns the longest
+// time without a response and the number of failed writes. It then restarts the member.
 func (v *server) without(ctx context.Context, e event) (gap time.Duration, failed int, err error) {
 	leader, followers, err := v.settle(ctx)
 	if err != nil {
@@ -136,8 +134,7 @@ func (v *server) without(ctx context.Context, e event) (gap time.Duration, faile
 	return gap, failed, again.await()
 }
 
-// settle waits until all members have been in the same term for a while, and returns
-// who leads it.
+// settle waits until all members have been in the same term for a while, and returns its leader.
 func (v *server) settle(ctx context.Context) (leader *process, followers []*process, err error) {
 	ctx, cancel := context.WithTimeout(ctx, settleWait)
 	defer cancel()
@@ -172,10 +169,10 @@ func (v *server) settle(ctx context.Context) (leader *process, followers []*proc
 	}
 }
 
-// writing is a load of writes that begin at fixed times, whether or not those before
-// are answered.
+// writing is an open-loop load: writes start at fixed times, whether or not earlier ones have
+// finished.
 type writing struct {
-	stop    context.CancelFunc // begins no more
+	stop    context.CancelFunc // starts no more writes
 	running sync.WaitGroup
 
 	mu       sync.Mutex
@@ -212,7 +209,7 @@ func beginWriting(ctx context.Context, conn *grpc.ClientConn) *writing {
 	return w
 }
 
-// await waits until a time has come and writes are answered.
+// await waits until the given time has passed and writes succeed.
 func (w *writing) await(ctx context.Context, until time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, settleWait)
 	defer cancel()
@@ -234,7 +231,7 @@ func (w *writing) await(ctx context.Context, until time.Time) error {
 	}
 }
 
-// end stops the load, waits for the last answers, and returns the longest time without one
+// end stops the load and waits for the last responses. It returns the longest gap between responses
 // that ended after since.
 func (w *writing) end(since time.Time) (gap time.Duration, failed int) {
 	w.stop()

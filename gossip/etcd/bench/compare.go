@@ -113,7 +113,7 @@ func loads(s settings) []load {
 type summary struct {
 	perSecond float64
 	p50, p99  time.Duration
-	cpu       time.Duration // of the server, an operation
+	cpu       time.Duration // the server's, per operation
 }
 
 func summarise(rounds []*measure) summary {
@@ -134,7 +134,7 @@ func medianOf[T float64 | time.Duration](rounds []*measure, of func(*measure) T)
 	return values[len(values)/2]
 }
 
-// printRow prints what each server did, and what those that are not etcd did to it.
+// printRow prints each server's results, and their ratio to etcd's.
 func printRow(name string, servers []*server, results [][]*measure) {
 	etcd := summarise(results[1])
 	ratio := func(a, b time.Duration) string { return fmt.Sprintf("×%.2f", float64(a)/float64(max(b, 1))) }
@@ -161,7 +161,7 @@ func round(d time.Duration) time.Duration {
 	return d.Round(time.Microsecond)
 }
 
-// machineLoad returns the load averages, which say how far to trust the figures.
+// machineLoad returns the load averages, which show how reliable the figures are.
 func machineLoad() (string, error) {
 	b, err := os.ReadFile("/proc/loadavg")
 	return strings.Join(strings.Fields(string(b))[:3], " "), err

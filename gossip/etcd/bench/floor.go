@@ -13,10 +13,9 @@ import (
 	"google.golang.org/grpc"
 )
 
-// floor is what a server of this API cannot do without: gRPC, the value written
-// and synced to the disk, together with what has come meanwhile, an answer, and an
-// event with the value before and after. It stores nothing else, checks nothing,
-// and finds nothing again.
+// floor is a minimal server that shows the lower bound for this API. It does only the unavoidable
+// work: gRPC, a batched write and sync of the value, a response, and an event with the old and new
+// value. It has no index, no validation and no reads.
 type floor struct {
 	pb.UnimplementedKVServer
 	pb.UnimplementedWatchServer
@@ -37,7 +36,7 @@ type floorPut struct {
 
 const (
 	floorClients = 1 << 10
-	floorBytes   = 64 << 20 // of the file, which is written round and round
+	floorBytes   = 64 << 20 // size of the file, which is used as a ring
 )
 
 func (m member) serveFloor(ctx context.Context) (err error) {
@@ -46,7 +45,7 @@ func (m member) serveFloor(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
-	for range floorBytes >> 20 { // blocks that are there already are synced fastest
+	for range floorBytes >> 20 { // overwriting allocated blocks syncs fastest
 		if _, err := file.Write(make([]byte, 1<<20)); err != nil {
 			return err
 		}
@@ -67,7 +66,7 @@ func (m member) serveFloor(ctx context.Context) (err error) {
 	return server.Serve(listener)
 }
 
-// Txn implements [pb.KVServer]. The first caller that comes writes for all that wait.
+// Txn implements [pb.KVServer]. The first caller writes for all waiting callers.
 func (f *floor) Txn(_ context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	own := &floorPut{put: r.Success[0].GetRequestPut(), done: make(chan int64, 1)}
 	f.queue <- own

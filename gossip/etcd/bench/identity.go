@@ -24,7 +24,7 @@ const (
 	keyFile       = "key.pem"
 )
 
-// identify gives each member a certificate of one authority made for the run.
+// identify gives each member a certificate from a CA created for this run.
 func identify(members []member) error {
 	authority := &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "bench"},

@@ -20,11 +20,11 @@ import (
 const (
 	writePrefix = "/registry/pods/bench/"
 	listPrefix  = "/registry/configmaps/bench/"
-	keysEach    = 16  // keys a writing client goes round
-	page        = 500 // objects a page, as kubectl asks for
+	keysEach    = 16 // keys that each writing client cycles through
+	page        = 500 // objects per page, as in kubectl
 )
 
-// measure is what one load did in one round.
+// measure is the result of one load in one round.
 type measure struct {
 	operations int
 	took       time.Duration
@@ -67,7 +67,7 @@ func connect(v *server, clients int) ([]*grpc.ClientConn, func(), error) {
 	return each, closeAll, nil
 }
 
-// operation does one thing and is timed.
+// operation is one timed request.
 type operation func(ctx context.Context, conn *grpc.ClientConn, client, n int) error
 
 // drive runs clients that each do one operation after another for a period.
@@ -114,7 +114,7 @@ func drive(ctx context.Context, v *server, clients int, period time.Duration, op
 	return m, nil
 }
 
-// writes is the load of optimistic puts, with a watch that must see them all.
+// writes runs optimistic puts, with a watch that must see them all.
 func writes(ctx context.Context, v *server, clients int, period time.Duration) (*measure, error) {
 	watchCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -149,8 +149,7 @@ func writes(ctx context.Context, v *server, clients int, period time.Duration) (
 	return m, nil
 }
 
-// countEvents opens a watch on all that writes writes and sends how many
-// events each response has.
+// countEvents watches all written keys and sends the number of events in each response.
 func countEvents(ctx context.Context, v *server) (<-chan int, error) {
 	conn, err := dial(v.socket)
 	if err != nil {
@@ -189,7 +188,7 @@ func countEvents(ctx context.Context, v *server) (<-chan int, error) {
 	return seen, nil
 }
 
-// invoke sends a request as bytes and looks at nothing of the answer.
+// invoke sends an encoded request and ignores the response.
 func invoke(ctx context.Context, conn *grpc.ClientConn, method string, request proto.Message) error {
 	b, err := proto.Marshal(request)
 	if err != nil {
@@ -198,8 +197,7 @@ func invoke(ctx context.Context, conn *grpc.ClientConn, method string, request p
 	return conn.Invoke(ctx, method, &b, (*[]byte)(nil), grpc.ForceCodecV2(raw{}))
 }
 
-// pagedList lists everything in pages. Where pages begin is known, since the
-// keys are.
+// pagedList lists everything in pages. The keys are known, so the page boundaries are too.
 func pagedList(objects int) operation {
 	return func(ctx context.Context, conn *grpc.ClientConn, _, _ int) error {
 		for from := 0; from < objects; from += page {
@@ -233,7 +231,7 @@ func streamedList(ctx context.Context, conn *grpc.ClientConn, _, _ int) error {
 	}
 }
 
-// get reads one object at its newest.
+// get reads the newest version of one object.
 func get(objects int) operation {
 	return func(ctx context.Context, conn *grpc.ClientConn, client, n int) error {
 		return invoke(ctx, conn, pb.KV_Range_FullMethodName, &pb.RangeRequest{Key: listKey((client*7919 + n) % objects)})
@@ -264,7 +262,7 @@ func fill(ctx context.Context, v *server, objects int) error {
 	return group.Wait()
 }
 
-// randomValues are of 1 to 5 KB, the same for everyone.
+// randomValues returns values of 1 to 5 KB, the same for every server.
 func randomValues() [][]byte {
 	rng := rand.New(rand.NewPCG(1, 2))
 	values := make([][]byte, 64)

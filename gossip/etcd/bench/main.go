@@ -1,20 +1,20 @@
-// Command bench runs one load through the etcd API of this repository and
-// through a real etcd, and prints what each took as Markdown.
+// Command bench runs the same load against Moot's etcd API and a real etcd, and prints the results
+// as Markdown.
 //
-// Each member of a server is a process of its own (this program started again),
-// with a unix socket and a data directory on the same disk, both servers syncing
-// every acknowledged write. With -members 3 the members of each are a cluster
-// over loopback and TLS, and the load is on one of them: on etcd's leader, and on a
-// follower of ours; both then acknowledge what is on the disks of two. That all members hold the same in
-// the end is checked. The runs of the two alternate, several rounds of each;
-// the tables give medians over the rounds. The write load is what kube-apiserver
-// sends: a transaction that puts a value of 1 to 5 KB if the key is still at the
-// revision last seen, and reads it if not, with one watch open on everything
-// written. The read load is lists of a few thousand such objects, in pages and
-// streamed. With -floor a third server does what no server of this API can do
-// without, and nothing else, which shows what the load generator and gRPC leave to
-// be won on this machine. With -blocked it measures for how long writes wait when a
-// member of three goes instead.
+// Each member of a server is a separate process of this binary, with a unix socket and a data
+// directory on the same disk. Both servers sync every acknowledged write. With -members 3 each
+// server is a cluster over loopback and TLS, and acknowledges a write once it is on two disks. The
+// load then goes to etcd's leader and to one of Moot's followers. At the end, bench checks that all
+// members have the same content. The two servers alternate for several rounds, and the tables show
+// medians.
+//
+// The write load imitates kube-apiserver: a transaction puts a value of 1 to 5 KB if the key still
+// has the last seen revision, and reads the key otherwise. One watch covers all written keys. The
+// read load lists a few thousand such objects, paged and streamed.
+//
+// With -floor a third, minimal server shows the limit that the load generator and gRPC set on this
+// machine. With -blocked, bench instead measures how long writes stall when one of three members
+// stops.
 //
 //	go run ./gossip/etcd/bench -rounds 5 -time 3s -clients 1,16,64,256 -members 3
 //	go run ./gossip/etcd/bench -blocked -rounds 7

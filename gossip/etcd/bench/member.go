@@ -29,21 +29,19 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// member is what a child serves: one member of a side, the only one when there
-// are no peers.
+// member configures a child process: one member of a server, or the only one if it has no peers.
 type member struct {
 	side    string
 	number  int    // from 1
-	dir     string // of its own; the files of its identity are in it
+	dir     string // its data directory, with its identity files
 	socket  string
 	profile string
-	peers   []netip.AddrPort // of all members, itself among them
+	peers   []netip.AddrPort // of all members, including this one
 
 	standing *atomic.Pointer[func() standing] // in the child, once it is ready
 }
 
-// standing is what a member takes for the present term of its cluster, and whether it
-// leads it.
+// termStatus is a member's current term, and whether it is the leader.
 type standing struct {
 	term  string
 	leads bool
@@ -61,8 +59,7 @@ func (m member) addr() netip.AddrPort { return m.peers[m.number-1] }
 
 func memberName(number int) string { return fmt.Sprintf("m%d", number) }
 
-// serve is the child: it serves until its standard input ends. Each line there asks
-// for its [standing].
+// serve runs in the child until its standard input ends. Each input line requests its [termStatus].
 func (m member) serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -153,8 +150,8 @@ func (m member) serveMoot(ctx context.Context) error {
 	return errors.Join(err, s.Close())
 }
 
-// takePart runs the agent, if there is one, until ctx ends. Then it hands over as a
-// daemon that is stopped does: before the rest ends.
+// takePart runs the agent, if there is one, until ctx ends. It then hands over leadership before
+// the rest stops, as the daemon does.
 func takePart(ctx context.Context, agent *gossip.Agent) error {
 	if agent == nil {
 		<-ctx.Done()
@@ -163,13 +160,13 @@ func takePart(ctx context.Context, agent *gossip.Agent) error {
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	defer context.AfterFunc(ctx, func() {
-		_ = agent.Restarting(time.Minute) // else the others find out
+		_ = agent.Restarting(time.Minute) // on failure the others detect the stop
 		stop()
 	})()
 	return agent.Run(running)
 }
 
-// agent returns this member's part in a cluster on loopback.
+// agent returns this member's gossip agent for a cluster on loopback.
 func (m member) agent(s *store.Store) (*gossip.Agent, error) {
 	cert, err := tls.LoadX509KeyPair(filepath.Join(m.dir, certFile), filepath.Join(m.dir, keyFile))
 	if err != nil {
@@ -186,7 +183,7 @@ func (m member) agent(s *store.Store) (*gossip.Agent, error) {
 	cfg.Birth, cfg.Cluster, cfg.Version = crdt.StampAt(time.Now()), "bench", "v1.0.0"
 	cfg.Bind, cfg.Seeds = m.addr(), func() []netip.AddrPort { return m.peers }
 	cfg.Identity = func() (*tls.Certificate, *x509.CertPool, error) { return &cert, pool, nil }
-	cfg.Keys = [][]byte{make([]byte, 32)} // a secret to nobody, on loopback for a minute
+	cfg.Keys = [][]byte{make([]byte, 32)} // no secret is needed for a short run on loopback
 	cfg.Store, cfg.Shared = gossip.Replicate(s), s
 	return gossip.New(cfg)
 }

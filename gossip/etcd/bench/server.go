@@ -18,8 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// server is one side: its members, each a process, and which of them gets the
-// load.
+// server is one of the compared systems: its member processes, and the one that gets the load.
 type server struct {
 	name    string
 	socket  string // of the member that gets the load
@@ -32,11 +31,10 @@ type process struct {
 	cmd    *exec.Cmd
 	stdin  io.WriteCloser
 	stdout *bufio.Reader
-	note   string // what it said at its end
+	note   string // its last output
 }
 
-// start starts this program again for each member of a side and waits until all
-// are ready.
+// start starts a process for each member of a server and waits until all are ready.
 func start(ctx context.Context, name string, s settings) (v *server, err error) {
 	v = &server{name: name}
 	defer func() {
@@ -66,7 +64,7 @@ func start(ctx context.Context, name string, s settings) (v *server, err error) 
 	return v, err
 }
 
-// prepare makes what the members of a side need before they start.
+// prepare creates the directories and identities of a server's members.
 func prepare(name string, s settings) ([]member, error) {
 	sockets, err := os.MkdirTemp("", "b")
 	if err != nil {
@@ -96,7 +94,7 @@ func prepare(name string, s settings) ([]member, error) {
 	return out, identify(out)
 }
 
-// start starts this program again as the member.
+// start starts this binary as the member.
 func (m member) start(ctx context.Context) (*process, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -127,9 +125,9 @@ func (p *process) await() error {
 	return nil
 }
 
-// loaded returns the socket of the member that gets the load: for etcd the one that
-// leads, which its clients do best to ask. Ours have clients on every node, so it is one
-// that passes its writes on, as most do.
+// loaded returns the socket of the member that gets the load. For etcd that is the leader, its best
+// case. Moot has clients on every node, so it uses a follower that forwards its writes, the common
+// case.
 func (v *server) loaded(ctx context.Context) (string, error) {
 	if len(v.members) == 1 {
 		return v.members[0].socket, nil
@@ -144,7 +142,7 @@ func (v *server) loaded(ctx context.Context) (string, error) {
 	return followers[0].socket, nil
 }
 
-// standing asks a member that is ready.
+// termStatus queries a ready member.
 func (p *process) standing() (now standing, err error) {
 	if _, err := fmt.Fprintln(p.stdin); err != nil {
 		return now, fmt.Errorf("ask member %d of %s: %w", p.number, p.side, err)
@@ -155,7 +153,7 @@ func (p *process) standing() (now standing, err error) {
 	return now, nil
 }
 
-// end has a member stop and waits until it has. What it says last is its note.
+// end stops a member and waits for it. Its last output becomes its note.
 func (p *process) end() error {
 	err := p.stdin.Close()
 	last, readErr := io.ReadAll(p.stdout)
@@ -195,7 +193,7 @@ func (p *process) cpu() (time.Duration, error) {
 	}
 	// The fields after the command's name, which may hold anything but ")".
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	const userTime, systemTime, ticks = 11, 12, 100 // ticks a second, on every Linux Go runs on
+	const userTime, systemTime, ticks = 11, 12, 100 // ticks per second on every Linux that Go supports
 	total := 0
 	for _, i := range []int{userTime, systemTime} {
 		n, err := strconv.Atoi(fields[i])
@@ -207,8 +205,7 @@ func (p *process) cpu() (time.Duration, error) {
 	return time.Duration(total) * time.Second / ticks, nil
 }
 
-// memoryMB returns how much memory a member holds, and how much of it is its
-// own and no file's.
+// memoryMB returns a member's resident memory, and the part that is not backed by files.
 func (p *process) memoryMB() (resident, anonymous int, err error) {
 	statm, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", p.cmd.Process.Pid))
 	if err != nil {

@@ -11,9 +11,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The load generator shares the processors with the servers, so what it does
-// itself is kept small: requests and answers pass as bytes, and of an answer
-// only what the next request needs is looked at.
+// The load generator shares the CPUs with the servers, so it does little work: requests and
+// responses stay encoded, and it decodes only the fields that the next request needs.
 
 // raw is the codec that passes bytes.
 type raw struct{}
@@ -31,8 +30,8 @@ func (raw) Unmarshal(data mem.BufferSlice, v any) error {
 	return nil
 }
 
-// optimisticPut does as kube-apiserver does: it puts the value if the key is
-// still at rev. If not, it takes up the revision the answer tells and tries again.
+// optimisticPut imitates kube-apiserver: it puts the value if the key is still at rev. Otherwise it
+// retries with the revision from the response.
 func optimisticPut(ctx context.Context, conn *grpc.ClientConn, key []byte, rev int64, value []byte) (int64, error) {
 	for {
 		request, err := proto.Marshal(&pb.TxnRequest{

@@ -10,8 +10,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// TestLeaseExpiry: when a lease runs out its keys go, in the same order, and a
-// watch shows it. This is apart from the histories because it takes time.
+// TestLeaseExpiry: when a lease expires, both servers delete its keys in the same order, and a
+// watch sees that. It is separate from the histories because it takes time.
 func TestLeaseExpiry(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

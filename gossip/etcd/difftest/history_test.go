@@ -12,7 +12,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// pair is one thing as each side names it: a revision, most often.
+// pair holds corresponding values of the two servers, usually revisions.
 type pair struct{ ours, etcd int64 }
 
 // history drives both sides through one random history.
@@ -72,8 +72,7 @@ func (h *history) fail(format string, args ...any) {
 	h.t.Fatalf("seed %d, step %d: %s\nlast operations:\n%s", h.seed, h.steps, fmt.Sprintf(format, args...), recent.String())
 }
 
-// outcome is a side's raw answer, to be brought into normal form once the
-// revisions it may hold are known.
+// outcome is a server's raw response. It is normalised once its revisions can be mapped.
 type outcome func(m mapper) answer
 
 func failure(err error) outcome { return func(mapper) answer { return failed(err) } }
@@ -90,8 +89,7 @@ func (h *history) both(do func(s *side) outcome) (ours, theirs answer) {
 	return ours, theirs
 }
 
-// noteHeads learns which newest revisions belong together. That a read moves
-// neither is part of what is compared.
+// noteHeads records the corresponding newest revisions. It also checks that a read changes neither.
 func (h *history) noteHeads() {
 	h.t.Helper()
 	if err := h.revs.note(h.head(h.ours), h.head(h.etcd)); err != nil {
@@ -126,8 +124,8 @@ func (h *history) from(i int) pair {
 	return pair{h.revs.ours[i-1] + 1, h.revs.etcd[i]}
 }
 
-// someRevision is the newest (as zero) half the time, else one of the past,
-// sometimes compacted, sometimes yet to come.
+// someRevision returns zero (the newest) half the time. Otherwise it returns a past revision,
+// sometimes a compacted or future one.
 func (h *history) someRevision() pair {
 	switch h.rng.IntN(8) {
 	case 0, 1, 2, 3:
@@ -142,7 +140,7 @@ func (h *history) someRevision() pair {
 	}
 }
 
-// Key classes the store treats differently all take part.
+// The prefixes cover the key classes that the store treats differently.
 func (h *history) prefix() string {
 	prefixes := [...]string{
 		"/registry/pods/", "/registry/pods/", "/registry/pods/", "/registry/pods/", "/registry/configmaps/",

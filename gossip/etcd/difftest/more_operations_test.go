@@ -179,7 +179,7 @@ func (h *history) keepAlive(s *side, id int64) outcome {
 	}
 }
 
-// mistake is a request both must refuse, in the same words.
+// mistake sends a request that both servers must reject with the same text.
 func (h *history) mistake() {
 	key := h.key()
 	put := func(r *pb.PutRequest) func(*side) outcome {

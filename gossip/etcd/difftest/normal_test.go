@@ -11,8 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Answers are compared in a form that both sides' can be brought into: numbers
-// that name the server or the revision scheme are gone or mapped.
+// Responses are compared in a normal form: server IDs are removed and revisions are mapped.
 
 // mapper maps a side's revisions to etcd's.
 type mapper func(int64) int64
@@ -84,16 +83,16 @@ func normalTxn(m mapper, r *pb.TxnResponse) answer {
 			a.Parts = append(a.Parts, normalDelete(m, o.ResponseDeleteRange))
 		}
 	}
-	// The header of an operation inside a transaction is not compared: in the
-	// middle of one, our side has no revision that etcd would call its own.
+	// The header of an operation inside a transaction is not compared, because our revisions in the
+	// middle of a transaction have no counterpart in etcd.
 	for i := range a.Parts {
 		a.Parts[i].Revision = 0
 	}
 	return a
 }
 
-// collect reads a RangeStream to its end and holds the server to its protocol:
-// header, count and more come with the last chunk and with no other.
+// collect reads a RangeStream to its end. It checks that only the last chunk has header, count and
+// more.
 func collect(m mapper, stream grpc.ServerStreamingClient[pb.RangeStreamResponse]) answer {
 	var a answer
 	var last *pb.RangeResponse

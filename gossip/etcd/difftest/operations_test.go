@@ -73,9 +73,9 @@ func (h *history) modRevision(key []byte) pair {
 	return p
 }
 
-// expected is the right revision most of the time, else an older one or that
-// of another key. The latter is passed over where it is right in etcd alone:
-// keys that one transaction changed share a revision there, and not here.
+// expected usually returns the key's revision, and otherwise an older one or another key's. It
+// avoids a revision that would match only in etcd, where keys changed by one transaction share a
+// revision.
 func (h *history) expected(key []byte) pair {
 	h.t.Helper()
 	right := h.modRevision(key)
@@ -248,7 +248,7 @@ func (h *history) deleteRange() {
 }
 
 func (h *history) compact() {
-	h.syncWatches() // what was not delivered before may rightly differ after
+	h.syncWatches() // undelivered events may legitimately differ after a compaction
 	i := h.rng.IntN(len(h.revs.ours))
 	if i < h.compacted && h.rng.IntN(4) != 0 {
 		i = h.compacted + h.rng.IntN(len(h.revs.ours)-h.compacted)

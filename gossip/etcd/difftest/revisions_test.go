@@ -32,7 +32,7 @@ func (r *revisions) last() (ours, etcd int64) {
 	return r.ours[n], r.etcd[n]
 }
 
-// toEtcd returns what one of our revisions stands for, -1 for one that never was.
+// toEtcd maps one of our revisions to etcd's. It returns -1 for an unknown revision.
 func (r *revisions) toEtcd(ours int64) int64 {
 	if ours == 0 {
 		return 0

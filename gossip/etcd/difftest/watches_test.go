@@ -19,7 +19,7 @@ func sortKVs(kvs []kv) {
 
 func sortInts(ids []int64) { slices.Sort(ids) }
 
-// watchLog is all that one side said about one watch.
+// watchLog records one server's responses for one watch.
 type watchLog struct {
 	events       []*mvccpb.Event
 	created      bool
@@ -40,7 +40,7 @@ type clientStream struct {
 	changed  chan struct{} // closed and replaced at each response
 	logs     map[int64]*watchLog
 	progress int64 // newest progress for all watches
-	broken   error // a promise of the protocol that was not kept, or the stream's end
+	broken   error // a protocol violation, or the stream's end
 }
 
 // streamPair is one stream with its watches, on both sides.
@@ -91,7 +91,7 @@ func (p *streamPair) close() {
 	<-p.etcd.done
 }
 
-// take files one response, and holds it to what etcd promises.
+// take records one response and checks it against etcd's guarantees.
 func (c *clientStream) take(r *pb.WatchResponse, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -357,8 +357,8 @@ func (l *watchLog) normal(m mapper) []event {
 	return out
 }
 
-// forgiveCompactedPrev lets either side leave out what a key was before a
-// change that is not newer than the newest compaction.
+// forgiveCompactedPrev allows either server to omit the previous value for a change at or before
+// the newest compaction.
 func forgiveCompactedPrev(compacted int64, a, b []event) {
 	for i := range min(len(a), len(b)) {
 		if a[i].KV.Mod <= compacted && (a[i].Prev == nil || b[i].Prev == nil) {

@@ -47,7 +47,7 @@ type environment struct {
 	transformer *swapped
 }
 
-// options are what a test may want otherwise.
+// options are the settings that a test can change.
 type options struct {
 	codec            func(runtime.Codec) runtime.Codec
 	transformer      func(value.Transformer) value.Transformer

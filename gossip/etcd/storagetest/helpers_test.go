@@ -19,8 +19,8 @@ import (
 	utilfeature "k8s.io/apiserver/pkg/util/feature"
 )
 
-// storedAsBytes holds what is in etcd to the rules of storage: the value carries
-// the transformer's prefix, and neither resource version nor self link.
+// storedAsBytes checks the stored value: it has the transformer's prefix, and no resource version
+// or self link.
 func (e *environment) storedAsBytes(ctx context.Context, t *testing.T, key string) {
 	t.Helper()
 	got, err := e.client.KV.Get(ctx, key)

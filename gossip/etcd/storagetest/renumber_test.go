@@ -10,10 +10,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// renumbered is what sits in a client to make revisions count as etcd's do:
-// the n-th one seen is shown as n, and n is sent as the n-th. Nothing else of a
-// message changes. Two tests of the suite add one to a revision to get the
-// next; with this they can tell whether anything but that is different.
+// renumbered is a client interceptor that makes revisions consecutive, as in etcd. It shows the
+// n-th revision seen as n, and converts n back in requests. It changes nothing else. Two tests of
+// the suite add one to a revision to get the next, and would otherwise fail for that reason alone.
 type renumbered struct {
 	mu   sync.Mutex
 	seen []int64 // ascending; the revision shown as n is at n-1

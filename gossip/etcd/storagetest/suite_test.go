@@ -16,8 +16,8 @@ import (
 	featuregatetesting "k8s.io/component-base/featuregate/testing"
 )
 
-// exceptions names the tests that cannot hold as they are by design, and why.
-// They run all the same, through a client that renumbers revisions.
+// exceptions lists the tests that by design cannot pass unchanged, and why. They run through a
+// client that renumbers revisions.
 var exceptions = map[string]string{
 	"List/RangeStream=false":           "takes revision + 1 for one that has not happened, and for that of the next write",
 	"List/RangeStream=true":            "takes revision + 1 for one that has not happened, and for that of the next write",

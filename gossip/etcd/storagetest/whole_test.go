@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// TestSuiteIsWhole holds the table of tests to what upstream runs on its own
-// store, in the version this module requires.
+// TestSuiteIsComplete compares the table of tests with those that upstream runs on its etcd3 store,
+// in the version that this module requires.
 func TestSuiteIsWhole(t *testing.T) {
 	out, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}", "k8s.io/apiserver/pkg/storage/etcd3").Output()
 	if err != nil {

@@ -1,10 +1,10 @@
-// Package disk keeps a Pebble database whole on a disk that fills up, or that is damaged.
-// It knows nothing of what the database holds.
+// Package disk protects a Pebble database against a full or damaged disk. It does not know what the
+// database contains.
 //
-//   - [Space] refuses writes before the disk is full, and has ballast to give up.
-//   - [FS] deletes no file of the database before that has been read and found whole.
-//   - [Mark] remembers how far the database came, so that a missing end is noticed.
-//   - [Options] tunes Pebble, and [Logger] learns of its failures.
+//   - [Space] rejects writes before the disk is full, and keeps a ballast file for emergencies.
+//   - [FS] delays file deletions until the database has been read and found complete.
+//   - [Mark] records the last synced position, so that a truncated database is detected.
+//   - [Options] tunes Pebble, and [Logger] receives its errors.
 //
 // It has no goroutines.
 package disk

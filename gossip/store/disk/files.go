@@ -11,8 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// MakeDir makes dir and what is missing above it, so that a power loss does not
-// take it away again.
+// MakeDir creates dir and its missing parents, and syncs them so that they survive a power loss.
 func MakeDir(fs vfs.FS, dir string) error {
 	if _, err := fs.Stat(dir); err == nil || !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -32,7 +31,7 @@ func MakeDir(fs vfs.FS, dir string) error {
 // ErrLocked: another process has the data directory open.
 var ErrLocked = errors.New("data directory is in use by another process")
 
-// Lock takes a directory for this process, until the lock is closed.
+// Lock locks a directory for this process until the lock is closed.
 func Lock(fs vfs.FS, dir string) (*pebble.Lock, error) {
 	lock, err := pebble.LockDirectory(dir, fs)
 	switch {
@@ -46,8 +45,8 @@ func Lock(fs vfs.FS, dir string) (*pebble.Lock, error) {
 	}
 }
 
-// WriteFile writes a small file so that it is either whole or not there. Text is
-// asked for once the file exists under the name it gets.
+// WriteFile replaces a small file atomically. It calls text with the path of the temporary file,
+// which exists by then and has the final file's inode.
 func WriteFile(fs vfs.FS, dir, path string, text func(tmp string) string) error {
 	tmp := path + ".tmp"
 	f, err := fs.Create(tmp, vfs.WriteCategoryUnspecified)
@@ -67,7 +66,7 @@ func WriteFile(fs vfs.FS, dir, path string, text func(tmp string) string) error 
 	return SyncDir(fs, dir)
 }
 
-// SyncDir makes the names in a directory last.
+// SyncDir makes a directory's entries durable.
 func SyncDir(fs vfs.FS, dir string) error {
 	d, err := fs.OpenDir(dir)
 	if err != nil {

@@ -10,13 +10,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// TablePrefix is what the names of tables begin with that are written beside the log,
-// which then takes them in.
+// TablePrefix is the name prefix of tables that are written outside the database and then ingested.
 const TablePrefix = "BULK-"
 
-// FS is a file system that keeps the tables, journals and manifests that Pebble deletes
-// until it is told that the log is whole. Their names carry numbers that are never used
-// again.
+// FS is a file system that delays the deletion of Pebble's tables, write-ahead logs and manifests
+// until [FS.Trust] is called. That is safe because Pebble never reuses their names.
 type FS struct {
 	vfs.FS
 
@@ -25,11 +23,10 @@ type FS struct {
 	kept    []string
 }
 
-// Unwrap returns the file system beneath, as vfs.Root asks for it.
+// Unwrap returns the underlying file system, for vfs.Root.
 func (f *FS) Unwrap() vfs.FS { return f.FS }
 
-// Create creates a file, one that Pebble fills block by block to be written in
-// larger pieces.
+// Create creates a file. Tables are buffered, because Pebble writes them in small blocks.
 func (f *FS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	file, err := f.FS.Create(name, c)
 	base := f.PathBase(name)
@@ -39,7 +36,7 @@ func (f *FS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	return &pieceFile{File: file, piece: make([]byte, 0, pieceBytes)}, nil
 }
 
-// Remove removes a file, or remembers to.
+// Remove removes a file, or defers that until [FS.Trust].
 func (f *FS) Remove(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -52,7 +49,7 @@ func (f *FS) Remove(name string) error {
 	return f.FS.Remove(name)
 }
 
-// Trust removes what was kept: the log is whole.
+// Trust runs the deferred removals. Call it once the database is known to be complete.
 func (f *FS) Trust() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

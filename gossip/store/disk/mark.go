@@ -12,9 +12,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Mark is a small file that says up to which number the log is known to be on disk. It
-// is written after the log and never synced: what it says may be old, but it is never
-// ahead of what was synced.
+// Mark is a small file with the position up to which the log is known to be on disk. It is written
+// after the log and never synced, so it may be behind the synced log but never ahead.
 type Mark struct {
 	file vfs.File
 	buf  [markBytes]byte
@@ -22,11 +21,10 @@ type Mark struct {
 
 const markBytes = 12 // number, checksum
 
-// MarkPath is where the mark of a directory is.
+// MarkPath returns the path of a directory's mark.
 func MarkPath(fs vfs.FS, dir string) string { return fs.PathJoin(dir, "MARK") }
 
-// OpenMark opens the mark of a directory and returns the number that it holds, 0 for
-// none.
+// OpenMark opens a directory's mark and returns its position, 0 for none.
 func OpenMark(fs vfs.FS, dir string, log *slog.Logger) (m *Mark, n int64, err error) {
 	path := MarkPath(fs, dir)
 	_, err = fs.Stat(path)
@@ -48,13 +46,13 @@ func OpenMark(fs vfs.FS, dir string, log *slog.Logger) (m *Mark, n int64, err er
 	case err != nil && !errors.Is(err, io.EOF):
 		return nil, 0, errors.Join(fmt.Errorf("read mark: %w", err), f.Close())
 	case binary.BigEndian.Uint32(b[8:]) != crc32.ChecksumIEEE(b[:8]):
-		log.Warn("mark is damaged, the end of the log goes unchecked", "file", path)
+		log.Warn("mark file is damaged; cannot check whether the log is truncated", "file", path)
 		return m, 0, nil
 	}
 	return m, int64(binary.BigEndian.Uint64(b[:])), nil
 }
 
-// Write notes how far the log has come.
+// Write records the log's position.
 func (m *Mark) Write(n int64) error {
 	b := binary.BigEndian.AppendUint64(m.buf[:0], uint64(n))
 	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))

@@ -40,30 +40,30 @@ func Options(fs vfs.FS, cache *pebble.Cache, memTableBytes int, log *Logger) *pe
 	return opts
 }
 
-// Logger passes Pebble's messages on. A fatal one means that the database can take no
-// more writes: Fail is called then, the process does not end.
+// Logger forwards Pebble's messages. A fatal message means that the database accepts no more
+// writes. Logger then calls Fail instead of ending the process.
 type Logger struct {
 	Log  *slog.Logger
 	Fail func(error)
 }
 
-// Infof implements [pebble.Logger] and drops what is of interest to nobody.
+// Infof implements [pebble.Logger] and discards the message.
 func (l *Logger) Infof(string, ...any) {}
 
 // Errorf implements [pebble.Logger].
 func (l *Logger) Errorf(format string, args ...any) {
-	l.Log.Warn("log reports an error", "err", OneLine(fmt.Sprintf(format, args...)))
+	l.Log.Warn("database error", "err", OneLine(fmt.Sprintf(format, args...)))
 }
 
-// Fatalf never returns, as its callers count on: the goroutine stays here, with
-// whatever it holds, until the process ends.
+// Fatalf calls Fail and never returns, because Pebble relies on that. The goroutine blocks, with
+// all its locks, until the process ends.
 func (l *Logger) Fatalf(format string, args ...any) {
 	l.Fail(fmt.Errorf("write log: %s", OneLine(fmt.Sprintf(format, args...))))
 	select {}
 }
 
-// OneLine returns what an error of Pebble's says, which may take several lines.
+// OneLine joins a multi-line Pebble error into one line.
 func OneLine(s string) string {
-	s = strings.ReplaceAll(s, "<corruption detail carrier>", "") // noise of Pebble's
+	s = strings.ReplaceAll(s, "<corruption detail carrier>", "") // Pebble's internal marker
 	return strings.Join(strings.Fields(s), " ")
 }

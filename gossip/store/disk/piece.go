@@ -8,9 +8,8 @@ import (
 
 const pieceBytes = 64 << 10
 
-// pieceFile is a file that is written from its beginning to its end, in pieces:
-// a write for each block of 8 KiB takes more system calls than all else that
-// writes do.
+// bufferedFile buffers a file that is written sequentially. One write per 8 KiB block would cause
+// more system calls than the rest of the write path.
 type pieceFile struct {
 	vfs.File
 	piece []byte

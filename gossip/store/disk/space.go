@@ -10,14 +10,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// ErrNoSpace: the disk is full; reads go on, writes wait for room.
+// ErrNoSpace: the disk is full. Reads work; writes fail until there is free space.
 var ErrNoSpace = errors.New("no space left for the store")
 
-// Space keeps the log from ever meeting a full disk, which it would not
-// survive. Writes are refused while less than Min is free; should the disk fill
-// regardless, between the check and the write, the ballast file is removed,
-// which makes room for what is under way. It comes back when there is room
-// again.
+// Space keeps Pebble from running out of disk space, which it would not survive. Writes are
+// rejected while less than Min is free. If the disk fills up between the check and the write, the
+// ballast file is removed so that running writes can finish. It is created again when there is
+// enough space.
 type Space struct {
 	FS      vfs.FS
 	Dir     string
@@ -27,7 +26,7 @@ type Space struct {
 
 	mu      sync.Mutex
 	refused bool // the last check failed
-	spent   bool // the ballast is gone
+	spent   bool // the ballast file is missing
 }
 
 // errNoUsage: the file system cannot tell how much is free.
@@ -61,7 +60,7 @@ func (s *Space) Check() error {
 		return fmt.Errorf("%d bytes are free under %s, %d are needed: %w", free, s.Dir, need, ErrNoSpace)
 	}
 	if s.refused {
-		s.Log.Info("disk has room again, writes go on", "dir", s.Dir, "free", free)
+		s.Log.Info("disk has free space again, accepting writes", "dir", s.Dir, "free", free)
 	}
 	s.refused = false
 	if s.spent {
@@ -73,11 +72,12 @@ func (s *Space) Check() error {
 	return nil
 }
 
-// openBytes is what opening the log takes beside room for its journal.
+// openBytes is the space needed to open the database, in addition to the size of its write-ahead
+// log.
 const openBytes = 4 << 20
 
-// CheckOpen reports [ErrNoSpace] when there is too little room to open the log
-// in dir: its journal is written out into a table then.
+// CheckOpen returns [ErrNoSpace] if there is too little space to open the database in dir. Opening
+// it flushes the write-ahead log into a table.
 func (s *Space) CheckOpen(dir string) error {
 	free, err := s.free()
 	if err != nil {
@@ -103,7 +103,7 @@ func (s *Space) CheckOpen(dir string) error {
 		dir, ErrNoSpace, free, need)
 }
 
-// Spare reports whether there is room for small writes that free more.
+// Spare reports whether there is space for small writes that free more space.
 func (s *Space) Spare() bool {
 	free, err := s.free()
 	return err != nil || free >= s.Min/4
@@ -111,7 +111,7 @@ func (s *Space) Spare() bool {
 
 func (s *Space) ballastPath() string { return s.FS.PathJoin(s.Dir, "BALLAST") }
 
-// Prepare lays the ballast down if there is room for it and it is not there.
+// Prepare creates the ballast file if it is missing and there is space for it.
 func (s *Space) Prepare() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -128,8 +128,8 @@ func (s *Space) Prepare() {
 	s.spent = free < s.Min+s.Ballast || s.layBallast() != nil
 }
 
-// layBallast makes the ballast: blocks set aside by the file system, or zeros
-// where it cannot do that, since a hole would hold no room.
+// createBallast creates the ballast file. It preallocates the blocks, or writes zeros if the file
+// system cannot do that; a sparse file would reserve nothing.
 func (s *Space) layBallast() error {
 	f, err := s.FS.Create(s.ballastPath(), vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -150,7 +150,7 @@ func (s *Space) layBallast() error {
 	return nil
 }
 
-// Release gives the ballast up. It runs while a write waits.
+// Release removes the ballast file. It is called while a write waits for space.
 func (s *Space) Release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -159,8 +159,8 @@ func (s *Space) Release() {
 	}
 	s.spent = true
 	if err := s.FS.Remove(s.ballastPath()); err != nil {
-		s.Log.Warn("ballast is not given up", "err", err)
+		s.Log.Warn("cannot remove ballast file", "err", err)
 		return
 	}
-	s.Log.Warn("disk is full, ballast given up", "dir", s.Dir, "bytes", s.Ballast)
+	s.Log.Warn("disk is full, ballast file removed", "dir", s.Dir, "bytes", s.Ballast)
 }
