@@ -9,7 +9,7 @@ import (
 // directResponse is a response that is encoded directly from the store's result. All responses that
 // carry values are of this kind; the others use generated protobuf code. This saves one message per
 // key, and long values are passed to the transport without a copy.
-type answer interface {
+type directResponse interface {
 	// length is the length of the message.
 	length() int
 	// encode appends the message.
@@ -23,14 +23,14 @@ func newCodec() codec { return codec{encoding.GetCodecV2(proto.Name)} }
 
 // Marshal implements [encoding.CodecV2].
 func (c codec) Marshal(v any) (mem.BufferSlice, error) {
-	if a, ok := v.(answer); ok {
+	if a, ok := v.(directResponse); ok {
 		return marshal(a), nil
 	}
 	return c.CodecV2.Marshal(v)
 }
 
 // zeroCopyBytes is the length from which a value is passed to the transport without a copy.
-const wholeBytes = 1 << 10
+const zeroCopyBytes = 1 << 10
 
 // encoder builds a message in the protobuf wire format as a list of buffers: its own bytes,
 // alternating with references to long values.
@@ -43,7 +43,7 @@ type encoder struct {
 // blockBytes is what the encoder allocates at a time for its own bytes.
 const blockBytes = 8 << 10
 
-func marshal(a answer) mem.BufferSlice {
+func marshal(a directResponse) mem.BufferSlice {
 	e := encoder{buf: make([]byte, 0, min(a.length(), blockBytes))}
 	a.encode(&e)
 	e.flush()
@@ -102,7 +102,7 @@ func (e *encoder) bytes(field byte, b []byte) {
 		return
 	}
 	e.open(field, len(b))
-	if len(b) < wholeBytes {
+	if len(b) < zeroCopyBytes {
 		e.buf = append(e.buf, b...)
 		return
 	}

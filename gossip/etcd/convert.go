@@ -18,7 +18,7 @@ func toRange(r *pb.RangeRequest) store.RangeRequest {
 		KeysOnly:  r.KeysOnly && r.SortTarget != pb.RangeRequest_VALUE,
 		CountOnly: r.CountOnly,
 	}
-	if refined(r) {
+	if needsSortOrFilter(r) {
 		out.Limit = 0
 	}
 	return out

@@ -58,7 +58,7 @@ func FuzzKV(f *testing.F) {
 func fuzzOne(t *testing.T, service *kvService, kind byte, b []byte) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	var out answer
+	var out directResponse
 	var err error
 	var decoded proto.Message
 	switch kind % 5 {
@@ -94,7 +94,7 @@ func fuzzOne(t *testing.T, service *kvService, kind byte, b []byte) {
 
 // handle decodes a request and gives it to a handler. Without a request there
 // is nothing to decode the answer into.
-func handle[R any, A answer](ctx context.Context, handler func(context.Context, *R) (A, error), b []byte, into proto.Message) (answer, proto.Message, error) {
+func handle[R any, A directResponse](ctx context.Context, handler func(context.Context, *R) (A, error), b []byte, into proto.Message) (directResponse, proto.Message, error) {
 	r := new(R)
 	if proto.Unmarshal(b, any(r).(proto.Message)) != nil {
 		return nil, nil, nil

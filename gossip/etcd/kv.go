@@ -71,7 +71,7 @@ func unary[R, A any](name string, handle func(*kvService, context.Context, *R) (
 	}
 }
 
-func (s *kvService) rangeKeys(ctx context.Context, r *pb.RangeRequest) (*rangeAnswer, error) {
+func (s *kvService) rangeKeys(ctx context.Context, r *pb.RangeRequest) (*rangeResponse, error) {
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
@@ -84,7 +84,7 @@ func (s *kvService) rangeKeys(ctx context.Context, r *pb.RangeRequest) (*rangeAn
 	if err != nil {
 		return nil, statusError(err)
 	}
-	return newRangeAnswer(&header{s.identity, res.Revision}, r, res), nil
+	return newRangeResponse(&header{s.identity, res.Revision}, r, res), nil
 }
 
 // rangeStream sends one consistent snapshot in chunks. As in etcd, only the last chunk carries
@@ -102,21 +102,21 @@ func (s *kvService) rangeStream(r *pb.RangeRequest, stream grpc.ServerStream) er
 	if r.CountOnly {
 		return s.countStream(r, stream)
 	}
-	var held store.RangeResult
+	var previous store.RangeResult
 	started := false
 	err := s.store.RangeStream(stream.Context(), toRange(r), func(chunk store.RangeResult) error {
 		if started {
-			if err := stream.SendMsg(streamAnswer{&rangeAnswer{kvs: held.KVs, keysOnly: r.KeysOnly}}); err != nil {
+			if err := stream.SendMsg(streamResponse{&rangeResponse{kvs: previous.KVs, keysOnly: r.KeysOnly}}); err != nil {
 				return err
 			}
 		}
-		held, started = chunk, true
+		previous, started = chunk, true
 		return nil
 	})
 	if err != nil {
 		return statusError(err)
 	}
-	return stream.SendMsg(streamAnswer{newRangeAnswer(&header{s.identity, held.Revision}, r, held)})
+	return stream.SendMsg(streamResponse{newRangeResponse(&header{s.identity, previous.Revision}, r, previous)})
 }
 
 func (s *kvService) countStream(r *pb.RangeRequest, stream grpc.ServerStream) error {
@@ -124,10 +124,10 @@ func (s *kvService) countStream(r *pb.RangeRequest, stream grpc.ServerStream) er
 	if err != nil {
 		return statusError(err)
 	}
-	return stream.SendMsg(streamAnswer{&rangeAnswer{header: &header{s.identity, res.Revision}, count: res.Count}})
+	return stream.SendMsg(streamResponse{&rangeResponse{header: &header{s.identity, res.Revision}, count: res.Count}})
 }
 
-func (s *kvService) put(ctx context.Context, r *pb.PutRequest) (*putAnswer, error) {
+func (s *kvService) put(ctx context.Context, r *pb.PutRequest) (*putResponse, error) {
 	if err := checkPut(r); err != nil {
 		return nil, err
 	}
@@ -139,10 +139,10 @@ func (s *kvService) put(ctx context.Context, r *pb.PutRequest) (*putAnswer, erro
 	if err != nil {
 		return nil, statusError(err)
 	}
-	return &putAnswer{header: header{s.identity, res.Revision}, prev: res.Results[0].Prev}, nil
+	return &putResponse{header: header{s.identity, res.Revision}, prev: res.Results[0].Prev}, nil
 }
 
-func (s *kvService) deleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*deleteAnswer, error) {
+func (s *kvService) deleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*deleteResponse, error) {
 	if err := checkDelete(r); err != nil {
 		return nil, err
 	}
@@ -151,10 +151,10 @@ func (s *kvService) deleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (
 		return nil, statusError(err)
 	}
 	result := &res.Results[0]
-	return &deleteAnswer{header: header{s.identity, res.Revision}, deleted: result.Deleted, prev: result.Prev}, nil
+	return &deleteResponse{header: header{s.identity, res.Revision}, deleted: result.Deleted, prev: result.Prev}, nil
 }
 
-func (s *kvService) txn(ctx context.Context, r *pb.TxnRequest) (*txnAnswer, error) {
+func (s *kvService) txn(ctx context.Context, r *pb.TxnRequest) (*txnResponse, error) {
 	if err := checkTxn(r, s.maxTxnOps); err != nil {
 		return nil, err
 	}
@@ -165,7 +165,7 @@ func (s *kvService) txn(ctx context.Context, r *pb.TxnRequest) (*txnAnswer, erro
 	if err != nil {
 		return nil, statusError(err)
 	}
-	return newTxnAnswer(header{s.identity, res.Revision}, r, res), nil
+	return newTxnResponse(header{s.identity, res.Revision}, r, res), nil
 }
 
 // compact waits until the store has recorded the compaction. It ignores the request's Physical

@@ -171,7 +171,7 @@ func collectStream(t *testing.T, kv pb.KVClient, r *pb.RangeRequest) (whole *pb.
 }
 
 // TestRangeStreamReportsTruncation: a client pages by More and Count.
-func TestRangeStreamSaysWhenTheLimitCut(t *testing.T) {
+func TestRangeStreamReportsTruncation(t *testing.T) {
 	s := serve(t, nil)
 	for i := range 7 {
 		s.put(fmt.Sprintf("/l/%d", i), "v")
@@ -276,7 +276,7 @@ func TestStatusErrors(t *testing.T) {
 	}
 }
 
-func TestRefine(t *testing.T) {
+func TestSortAndFilter(t *testing.T) {
 	kvs := func() []store.KeyValue {
 		return []store.KeyValue{
 			{Key: []byte("a"), Value: []byte("z"), CreateRevision: 1, ModRevision: 9, Version: 5},
@@ -302,7 +302,7 @@ func TestRefine(t *testing.T) {
 		"max create, limited":   {&pb.RangeRequest{MaxCreateRevision: 2, Limit: 1}, "a", true},
 	} {
 		res := store.RangeResult{KVs: kvs(), Count: 3}
-		refine(c.r, &res)
+		sortAndFilter(c.r, &res)
 		var got strings.Builder
 		for _, kv := range res.KVs {
 			got.WriteString(string(kv.Key))

@@ -18,7 +18,7 @@ import (
 // and the server unpacks them before storing them.
 
 // packedPrefix starts a packed value. No other value starts like this.
-const packedMark = "\x00moot:zstd\x00"
+const packedPrefix = "\x00moot:zstd\x00"
 
 // packFrom is the size from which values are packed. It leaves room for the rest of the request.
 const packFrom = 3 << 19
@@ -33,12 +33,12 @@ func Pack(value []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("pack value: %w", err)
 	}
-	return encoder.EncodeAll(value, []byte(packedMark)), encoder.Close()
+	return encoder.EncodeAll(value, []byte(packedPrefix)), encoder.Close()
 }
 
 // unpack reverses [Pack]. Its memory use is limited to the maximum request size.
 func (s *kvService) unpack(value []byte) ([]byte, error) {
-	packed, ok := bytes.CutPrefix(value, []byte(packedMark))
+	packed, ok := bytes.CutPrefix(value, []byte(packedPrefix))
 	if !ok {
 		return value, nil
 	}

@@ -75,7 +75,7 @@ func TestPackedTooLarge(t *testing.T) {
 	if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("/k"), Value: bomb}); !errors.Is(rpctypes.Error(err), rpctypes.ErrRequestTooLarge) {
 		t.Errorf("64 MiB in %d bytes: %v", len(bomb), err)
 	}
-	if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("/k"), Value: []byte(packedMark + "no")}); status.Code(err) != codes.InvalidArgument {
+	if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("/k"), Value: []byte(packedPrefix + "no")}); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("a mark alone: %v", err)
 	}
 	if small, err := Pack([]byte("{}")); err != nil || string(small) != "{}" {

@@ -97,7 +97,7 @@ func (s *Server) options() []grpc.ServerOption {
 		grpc.MaxConcurrentStreams(s.cfg.MaxStreams),
 		// A new goroutine per request would have to grow its stack each time.
 		grpc.NumStreamWorkers(streamWorkers),
-		grpc.UnknownServiceHandler(refuse()),
+		grpc.UnknownServiceHandler(unsupportedHandler()),
 		grpc.WaitForHandlers(true),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: s.cfg.KeepAliveMinTime}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: 2 * time.Hour, Timeout: 20 * time.Second}),

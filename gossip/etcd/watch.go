@@ -115,7 +115,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 	if len(key) == 0 {
 		key = []byte{0}
 	}
-	if reason := ws.refuseLocked(r, key); reason != "" {
+	if reason := ws.rejectReasonLocked(r, key); reason != "" {
 		return ws.stream.Send(&pb.WatchResponse{Header: ws.headerMessage(revision), WatchId: noWatch, Created: true, Canceled: true, CancelReason: reason})
 	}
 	start := r.StartRevision
@@ -153,7 +153,7 @@ func (ws *watchStream) create(r *pb.WatchCreateRequest) error {
 
 // rejectReasonLocked returns why the watch cannot be created, or "". It uses etcd's text where etcd
 // has one.
-func (ws *watchStream) refuseLocked(r *pb.WatchCreateRequest, key []byte) string {
+func (ws *watchStream) rejectReasonLocked(r *pb.WatchCreateRequest, key []byte) string {
 	end := r.RangeEnd
 	switch {
 	case r.StartRevision < 0:

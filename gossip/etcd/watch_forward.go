@@ -55,20 +55,20 @@ func (ws *watchStream) deliver(w *watch, events []store.Event) error {
 func (ws *watchStream) deliverSome(w *watch, events []store.Event) (int, error) {
 	ws.mu.Lock()
 	defer ws.mu.Unlock()
-	if err := ws.passLocked(w, events[0].KV.ModRevision); err != nil || w.gone {
+	if err := ws.waitForRoundLocked(w, events[0].KV.ModRevision); err != nil || w.gone {
 		return len(events), err
 	}
 	n := len(events)
-	for ws.round.held != nil && events[n-1].KV.ModRevision > ws.round.wanted {
+	for ws.round.paused != nil && events[n-1].KV.ModRevision > ws.round.wanted {
 		n--
 	}
 	last := events[n-1].KV.ModRevision
-	wanted := w.wanted(events[:n])
+	wanted := w.filter(events[:n])
 	if len(wanted) == 0 {
 		return n, nil
 	}
 	w.active, ws.sent = true, max(ws.sent, last)
-	return n, ws.stream.SendMsg(&eventsAnswer{header: header{ws.identity, last}, watchID: w.id, prevKV: w.prevKV, events: wanted})
+	return n, ws.stream.SendMsg(&eventsResponse{header: header{ws.identity, last}, watchID: w.id, prevKV: w.prevKV, events: wanted})
 }
 
 func eventSize(e *store.Event, prevKV bool) int {
@@ -81,7 +81,7 @@ func eventSize(e *store.Event, prevKV bool) int {
 
 // filter removes the events that the client did not ask for. It works in place, because the
 // receiver owns a batch.
-func (w *watch) wanted(events []store.Event) []store.Event {
+func (w *watch) filter(events []store.Event) []store.Event {
 	if !w.noPut && !w.noDelete && events[0].KV.ModRevision >= w.start {
 		return events
 	}

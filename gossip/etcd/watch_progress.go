@@ -16,11 +16,11 @@ import (
 // and pauses all later events. All watches have caught up by then, so it takes only a few messages.
 type progressRound struct {
 	active   bool
-	again    bool // another request has arrived: another round follows
-	wanted   int64 // the store's revision when the pass began; lower marks answer earlier requests
-	waiting  int // number of watches whose mark has not arrived
-	revision int64 // lowest mark so far
-	held     chan struct{} // set during a second pass and closed at its end
+	again    bool          // another request has arrived: another round follows
+	wanted   int64         // the store's revision when the pass began; lower marks answer earlier requests
+	waiting  int           // number of watches whose mark has not arrived
+	revision int64         // lowest mark so far
+	paused   chan struct{} // set during a second pass and closed at its end
 }
 
 func (ws *watchStream) requestProgress() error {
@@ -62,8 +62,8 @@ func (ws *watchStream) askAllLocked(wanted int64) {
 
 // endRoundLocked clears the round and resumes paused events.
 func (ws *watchStream) endRoundLocked() {
-	if ws.round.held != nil {
-		close(ws.round.held)
+	if ws.round.paused != nil {
+		close(ws.round.paused)
 	}
 	ws.round = progressRound{}
 	for _, w := range ws.watches {
@@ -78,7 +78,7 @@ func (ws *watchStream) progressed(w *watch, revision int64) error {
 	if w.gone {
 		return nil
 	}
-	if ws.round.held != nil {
+	if ws.round.paused != nil {
 		revision = min(revision, ws.round.wanted) // progress notifications are paused at that revision too
 	}
 	if w.notifyDue && revision >= w.start-1 {
@@ -108,8 +108,8 @@ func (ws *watchStream) reportedLocked(w *watch) error {
 	if ws.round.waiting > 0 {
 		return nil
 	}
-	if ws.round.held == nil && ws.round.revision < ws.sent {
-		ws.round.revision, ws.round.held = ws.store.Revision(), make(chan struct{})
+	if ws.round.paused == nil && ws.round.revision < ws.sent {
+		ws.round.revision, ws.round.paused = ws.store.Revision(), make(chan struct{})
 		ws.askAllLocked(ws.round.revision)
 		return nil
 	}
@@ -129,18 +129,18 @@ func (ws *watchStream) reportedLocked(w *watch) error {
 // waitForRoundLocked waits until the event at revision may be sent to w. In a second pass, a watch
 // that reaches a later event has sent everything that the round asks for. The lock is released
 // while waiting.
-func (ws *watchStream) passLocked(w *watch, revision int64) error {
-	for !w.gone && ws.round.held != nil && revision > ws.round.wanted {
+func (ws *watchStream) waitForRoundLocked(w *watch, revision int64) error {
+	for !w.gone && ws.round.paused != nil && revision > ws.round.wanted {
 		if w.roundDue {
 			if err := ws.reportedLocked(w); err != nil {
 				return err
 			}
 			continue
 		}
-		held := ws.round.held
+		paused := ws.round.paused
 		ws.mu.Unlock()
 		select {
-		case <-held:
+		case <-paused:
 		case <-ws.ctx.Done():
 		}
 		ws.mu.Lock()

@@ -197,7 +197,7 @@ func TestWatchOfNothing(t *testing.T) {
 	}
 }
 
-func TestCompactedWatchIsToldSo(t *testing.T) {
+func TestCompactedWatchIsCancelled(t *testing.T) {
 	s := serve(t, nil)
 	old := s.put("/a", "1")
 	s.put("/a", "2")

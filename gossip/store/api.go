@@ -69,9 +69,9 @@ type Op struct {
 	End         []byte // OpDelete; as in Compare
 	Value       []byte // OpPut
 	Lease       int64  // OpPut
-	IgnoreValue bool // OpPut: keep the current value
-	IgnoreLease bool // OpPut: keep the current lease
-	PrevKV      bool // OpPut, OpDelete: return the previous value
+	IgnoreValue bool   // OpPut: keep the current value
+	IgnoreLease bool   // OpPut: keep the current lease
+	PrevKV      bool   // OpPut, OpDelete: return the previous value
 }
 
 // Txn is a conditional list of operations. Readers see all changes of the chosen branch or none.
@@ -110,7 +110,7 @@ type RangeResult struct {
 	Revision int64 // the store's newest revision when the range was answered
 	KVs      []KeyValue
 	Count    int64 // keys in the range at the requested revision, limit or not
-	More     bool // the limit truncated the result
+	More     bool  // the limit truncated the result
 }
 
 // EventType says whether an [Event] put or deleted its key.

@@ -54,7 +54,7 @@ func (s *Store) checkRecord(r *crdt.Record, now time.Time) error {
 	}
 	cls := classOf(r.Key)
 	switch {
-	case string(r.Key) == forgottenKey:
+	case string(r.Key) == forgottenMarkerKey:
 		return nil
 	case !cls.replicated:
 		return fmt.Errorf("apply key %q: %w: keys of this class are not replicated", r.Key, ErrRejected)
@@ -85,10 +85,10 @@ func (c *committer) applyAll(b *batch, records []*crdt.Record, upTo crdt.Vector,
 		}
 		lost = append(lost, conflicts...)
 	}
-	c.claim(upTo)
+	c.include(upTo)
 	c.updateBeyond(records)
-	c.keepConflicts(b, lost)
-	c.request.hold = false // peers detect the same conflicts themselves
+	c.recordConflicts(b, lost)
+	c.request.needsPeer = false // peers detect the same conflicts themselves
 	return nil
 }
 
@@ -96,10 +96,10 @@ func (c *committer) applyAll(b *batch, records []*crdt.Record, upTo crdt.Vector,
 // current origin that this store never made.
 func (c *committer) checkApply(b *batch, records []*crdt.Record, upTo crdt.Vector) error {
 	var durable bool
-	own := c.head.claims.own.Origin
+	own := c.head.included.own.Origin
 	ahead := upTo[own]
 	for _, r := range records {
-		if string(r.Key) == forgottenKey {
+		if string(r.Key) == forgottenMarkerKey {
 			continue
 		}
 		durable = durable || classOf(r.Key).durable
@@ -109,9 +109,9 @@ func (c *committer) checkApply(b *batch, records []*crdt.Record, upTo crdt.Vecto
 	}
 	if ahead > c.seq {
 		// The data directory was restored or copied.
-		c.renew(b)
+		c.renewOrigins(b)
 		c.store.cfg.Log.Error("a peer has changes that this node never made: its data was rolled back or copied; continuing with a new origin",
-			"old", own, "known", ahead, "made", c.seq, "new", c.head.claims.own.Origin)
+			"old", own, "known", ahead, "made", c.seq, "new", c.head.included.own.Origin)
 	}
 	if durable {
 		return c.space()
@@ -120,38 +120,38 @@ func (c *committer) checkApply(b *batch, records []*crdt.Record, upTo crdt.Vecto
 }
 
 // applyOne merges one record.
-func (c *committer) applyOne(b *batch, came *crdt.Record, stale crdt.Origin) ([]crdt.Conflict, error) {
-	if string(came.Key) == forgottenKey {
-		return nil, c.takeNote(b, came)
+func (c *committer) applyOne(b *batch, incoming *crdt.Record, stale crdt.Origin) ([]crdt.Conflict, error) {
+	if string(incoming.Key) == forgottenMarkerKey {
+		return nil, c.applyForgottenMarker(b, incoming)
 	}
-	if c.head.claims.covers(came.Dot) && (!came.Joined() || c.head.claims.includes(came.Seen())) {
+	if c.head.included.covers(incoming.Dot) && (!incoming.Joined() || c.head.included.includes(incoming.Seen())) {
 		return nil, nil
 	}
-	left := stale != 0 && (came.Dot.Origin == stale || isVolatile(came.Dot.Origin))
-	alive, last := c.head.get(came.Key)
-	var held *crdt.Record
+	unacknowledged := stale != 0 && (incoming.Dot.Origin == stale || isVolatile(incoming.Dot.Origin))
+	alive, last := c.head.get(incoming.Key)
+	var stored *crdt.Record
 	var conflicts []crdt.Conflict
-	next := came
+	next := incoming
 	switch {
 	case last == nil:
-		held = c.recall(nil, came)
-	case came.Dot == last.dot && !came.Joined() && !last.joined:
+		stored = c.withForgottenDeletes(nil, incoming)
+	case incoming.Dot == last.dot && !incoming.Joined() && !last.joined:
 		return nil, nil // a duplicate that the version vector does not cover yet
-	case last.joined || !came.Covers(last.dot) || otherLife(alive, came):
-		held = c.recall(c.held(came.Key, last), came)
+	case last.joined || !incoming.Covers(last.dot) || otherIncarnation(alive, incoming):
+		stored = c.withForgottenDeletes(c.storedRecord(incoming.Key, last), incoming)
 	}
-	if held != nil {
-		merged, outcome, lost, err := crdt.Merge(held, came)
+	if stored != nil {
+		merged, outcome, lost, err := crdt.Merge(stored, incoming)
 		if err != nil {
 			return nil, fmt.Errorf("apply: %w: %w", ErrRejected, err)
 		}
 		if outcome == crdt.Kept {
 			return nil, nil
 		}
-		if left && last != nil && outcome == crdt.Merged && !crdt.SameContent(held, merged) {
-			return []crdt.Conflict{crdt.Overruled(held, came)}, nil
+		if unacknowledged && last != nil && outcome == crdt.Merged && !crdt.SameContent(stored, merged) {
+			return []crdt.Conflict{crdt.Overruled(stored, incoming)}, nil
 		}
-		if len(c.head.shared.terms) > 0 && alive != nil && crdt.SameContent(held, merged) && leaseOf(held, came) == held {
+		if len(c.head.shared.terms) > 0 && alive != nil && crdt.SameContent(stored, merged) && leaseOf(stored, incoming) == stored {
 			// The content is unchanged, so the object keeps its revision and a client that has read
 			// it can still update it. Without a shared history, members of an older version must
 			// learn of every merge.
@@ -159,43 +159,43 @@ func (c *committer) applyOne(b *batch, came *crdt.Record, stale crdt.Origin) ([]
 		}
 		next, conflicts = merged, lost
 	}
-	c.take(b, came, next, alive, held)
+	c.appendMerged(b, incoming, next, alive, stored)
 	return conflicts, nil
 }
 
 // otherIncarnation reports whether the incoming record may contain a different incarnation of the
 // object than alive does. alive is nil if the key does not exist.
-func otherLife(alive *version, came *crdt.Record) bool {
-	return len(came.Meta) > 0 && (came.Joined() || !came.Deleted && (alive == nil || came.UID == "" || alive.uid != hashUID(came.UID)))
+func otherIncarnation(alive *version, incoming *crdt.Record) bool {
+	return len(incoming.Meta) > 0 && (incoming.Joined() || !incoming.Deleted && (alive == nil || incoming.UID == "" || alive.uid != hashUID(incoming.UID)))
 }
 
 // withForgottenDeletes returns the stored record (nil for none) plus the forgotten deletes that the
 // incoming record reveals. If the version vector covers the creation of an incarnation and the
 // stored record does not, that incarnation was deleted and must not come back.
-func (c *committer) recall(held, came *crdt.Record) *crdt.Record {
-	forgotten := slices.ContainsFunc(came.Births(), func(birth crdt.Dot) bool {
-		return c.head.claims.covers(birth) && (held == nil || !held.Covers(birth))
+func (c *committer) withForgottenDeletes(stored, incoming *crdt.Record) *crdt.Record {
+	forgotten := slices.ContainsFunc(incoming.Births(), func(created crdt.Dot) bool {
+		return c.head.included.covers(created) && (stored == nil || !stored.Covers(created))
 	})
 	if !forgotten {
-		return held
+		return stored
 	}
 	included := crdt.Vector{}
-	for o, seq := range came.Seen() {
-		if n := min(seq, c.head.claims.upTo(o)); n > 0 {
+	for o, seq := range incoming.Seen() {
+		if n := min(seq, c.head.included.upTo(o)); n > 0 {
 			included[o] = n
 		}
 	}
-	return crdt.Recall(held, came, included)
+	return crdt.Recall(stored, incoming, included)
 }
 
 // appendMerged appends next, the result of merging the incoming record. alive is the existing
 // version, or nil. stored is the record of the newest version, if it has been read.
-func (c *committer) take(b *batch, came, next *crdt.Record, alive *version, held *crdt.Record) {
-	cls := classOf(came.Key)
+func (c *committer) appendMerged(b *batch, incoming, next *crdt.Record, alive *version, stored *crdt.Record) {
+	cls := classOf(incoming.Key)
 	r := *next // do not modify the caller's records
-	from := came
-	if held != nil && next != came {
-		from = leaseOf(held, came)
+	from := incoming
+	if stored != nil && next != incoming {
+		from = leaseOf(stored, incoming)
 	}
 	if r.Lease, r.Deadline = from.Lease, 0; from.Deadline > 0 {
 		r.Deadline = max(1, from.Deadline+r.Stamp.Time().Sub(from.Stamp.Time()).Milliseconds())
@@ -203,10 +203,10 @@ func (c *committer) take(b *batch, came, next *crdt.Record, alive *version, held
 	c.clock.High = max(c.clock.High, r.Latest())
 	if alive != nil && !r.Deleted && alive.uid != hashUID(r.UID) {
 		// A different object replaces this one: watchers first see the old one deleted.
-		if held == nil {
-			held = c.held(came.Key, alive)
+		if stored == nil {
+			stored = c.storedRecord(incoming.Key, alive)
 		}
-		c.append(b, crdt.Delete(held, came.Key, r.Dot, r.Stamp), cls, alive, r.Stamp)
+		c.append(b, crdt.Delete(stored, incoming.Key, r.Dot, r.Stamp), cls, alive, r.Stamp)
 		alive = nil
 	}
 	if r.Deleted {
@@ -218,9 +218,9 @@ func (c *committer) take(b *batch, came, next *crdt.Record, alive *version, held
 }
 
 // leaseOf returns which of two merged records determines the lease: the newer one.
-func leaseOf(held, came *crdt.Record) *crdt.Record {
-	if came.Deleted || !held.Deleted && held.Stamp > came.Stamp {
-		return held
+func leaseOf(stored, incoming *crdt.Record) *crdt.Record {
+	if incoming.Deleted || !stored.Deleted && stored.Stamp > incoming.Stamp {
+		return stored
 	}
-	return came
+	return incoming
 }

@@ -55,7 +55,7 @@ func TestClocksAfterAPowerLoss(t *testing.T) {
 
 // TestClockCorrected: a machine starts with its clock in the wrong time zone, and a time server
 // corrects it, or all of them. Writes keep replicating, and the later of two edits wins.
-func TestClockPutRight(t *testing.T) {
+func TestClockCorrected(t *testing.T) {
 	for name, wrong := range map[string][]time.Duration{
 		"one":  {14 * time.Hour, 0},
 		"both": {2 * time.Hour, 2 * time.Hour},
@@ -141,7 +141,7 @@ func TestApplyRefuses(t *testing.T) {
 }
 
 // TestApplyIsAtomic: readers see all records of one Apply, or none.
-func TestApplyIsOneStep(t *testing.T) {
+func TestApplyIsAtomic(t *testing.T) {
 	a, _ := pair(t, nil)
 	const n = 3000
 	var records []*crdt.Record
@@ -172,7 +172,7 @@ func TestApplyIsOneStep(t *testing.T) {
 
 // TestReplacedObject: when another object replaces a key's object, watchers see a delete and a
 // create, and both stay in the history.
-func TestLivesFollowEachOther(t *testing.T) {
+func TestReplacedObject(t *testing.T) {
 	object := func(uid string) string {
 		return fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"uid":%q}}`, uid)
 	}

@@ -36,27 +36,27 @@ var bulkKey = []byte("mbulk")
 type bulk struct {
 	path   string
 	writer *sstable.Writer
-	note   bulkNote
+	intent bulkIntent
 	err    error // from writing the table; after done, from any later step
 	done   chan struct{}
 }
 
 // bulkIntent is the intent record: the revisions that a table contains.
-type bulkNote struct {
+type bulkIntent struct {
 	first, last, records int64
 }
 
-func (n bulkNote) encode() []byte {
+func (n bulkIntent) encode() []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 24), uint64(n.first))
 	b = binary.BigEndian.AppendUint64(b, uint64(n.last))
 	return binary.BigEndian.AppendUint64(b, uint64(n.records))
 }
 
-func decodeBulkNote(b []byte) (bulkNote, error) {
+func decodeBulkIntent(b []byte) (bulkIntent, error) {
 	if len(b) != 24 {
-		return bulkNote{}, fmt.Errorf("decode intent record of a table: %d bytes, want 24", len(b))
+		return bulkIntent{}, fmt.Errorf("decode intent record of a table: %d bytes, want 24", len(b))
 	}
-	return bulkNote{
+	return bulkIntent{
 		first:   int64(binary.BigEndian.Uint64(b)),
 		last:    int64(binary.BigEndian.Uint64(b[8:])),
 		records: int64(binary.BigEndian.Uint64(b[16:])),
@@ -127,16 +127,16 @@ func (t *bulk) add(rev int64, record []byte) {
 	if t.err == nil {
 		t.err = t.writer.Set(numberKey(logPrefix, rev), record)
 	}
-	if t.note.records == 0 {
-		t.note.first = rev
+	if t.intent.records == 0 {
+		t.intent.first = rev
 	}
-	t.note.last = rev
-	t.note.records++
+	t.intent.last = rev
+	t.intent.records++
 }
 
 // dropEmptyBulk discards a table that stayed empty because all changes were known.
 func (c *committer) dropEmptyBulk(b *batch) {
-	if b.bulk == nil || b.bulk.note.records > 0 {
+	if b.bulk == nil || b.bulk.intent.records > 0 {
 		return
 	}
 	if err := errors.Join(b.bulk.writer.Close(), c.store.fs.Remove(b.bulk.path)); err != nil {
@@ -153,17 +153,17 @@ func (c *committer) finishBulk(b *batch) error {
 		return fmt.Errorf("write table: %w", err)
 	}
 	db := c.store.db
-	note := db.NewBatch()
-	c.must(note.Set(bulkKey, t.note.encode(), nil))
-	c.must(note.Set(ceilingKey, encodeCeiling(c.reserved), nil))
-	if err := db.ApplyNoSyncWait(note, pebble.Sync); err != nil {
+	intent := db.NewBatch()
+	c.must(intent.Set(bulkKey, t.intent.encode(), nil))
+	c.must(intent.Set(ceilingKey, encodeCeiling(c.reserved), nil))
+	if err := db.ApplyNoSyncWait(intent, pebble.Sync); err != nil {
 		return fmt.Errorf("write log: %w", err)
 	}
 	c.must(b.disk.Delete(bulkKey, nil))
 	c.inFlight = t
 	go func() {
 		defer close(t.done)
-		if t.err = errors.Join(note.SyncWait(), note.Close()); t.err != nil {
+		if t.err = errors.Join(intent.SyncWait(), intent.Close()); t.err != nil {
 			return
 		}
 		if t.err = db.Ingest(context.Background(), []string{t.path}); t.err != nil {
@@ -207,7 +207,7 @@ func undoBulk(db *pebble.DB) error {
 	if err != nil || b == nil {
 		return err
 	}
-	n, err := decodeBulkNote(b)
+	n, err := decodeBulkIntent(b)
 	if err != nil {
 		return err
 	}

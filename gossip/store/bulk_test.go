@@ -57,7 +57,7 @@ func copies(records []*crdt.Record) []*crdt.Record {
 }
 
 // TestBulkIsIngested: large transfers bypass the write-ahead log and survive a restart.
-func TestBulkGoesInAsTables(t *testing.T) {
+func TestBulkIsIngested(t *testing.T) {
 	frames := sent(t, 2000)
 	cfg := testConfig(t)
 	cfg.RecentBytes, cfg.ReadBytes = 1, 1
@@ -81,7 +81,7 @@ func TestBulkGoesInAsTables(t *testing.T) {
 	digest, vector, rev := s.Digest(), s.Vector(), s.Revision()
 	stop()
 	s, _ = start(t, cfg)
-	if s.Digest() != digest || !s.Vector().Includes(lasting(vector)) || s.Revision() < rev {
+	if s.Digest() != digest || !s.Vector().Includes(durableOrigins(vector)) || s.Revision() < rev {
 		t.Errorf("after a restart digest %v, vector %v, revision %d; before %v, %v, %d", s.Digest(), s.Vector(), s.Revision(), digest, vector, rev)
 	}
 	if got := get(t, s, "/registry/configmaps/default/01999", 0); !strings.HasPrefix(got, "1999x") {
@@ -210,7 +210,7 @@ func (fs *linkedFS) Remove(name string) error {
 }
 
 // TestBulkInterrupted simulates a power loss between the steps of ingesting a table.
-func TestBulkCutShort(t *testing.T) {
+func TestBulkInterrupted(t *testing.T) {
 	frames := sent(t, 600)
 	for _, taken := range []bool{false, true} {
 		t.Run(fmt.Sprint("taken=", taken), func(t *testing.T) {

@@ -11,26 +11,26 @@ func (c *committer) tick(b *batch, cls class) (crdt.Dot, crdt.Stamp) {
 	var stamp crdt.Stamp
 	c.clock, stamp = c.clock.Tick(c.now)
 	if cls.durable {
-		if c.doubt && cls.replicated {
-			c.renewDurable(b)
+		if c.maybeRestored && cls.replicated {
+			c.renewDurableOrigin(b)
 		}
 		// After a restore, peers may have sent back our own lost changes. Skip their sequence
 		// numbers.
-		c.seq = max(c.seq, c.head.claims.own.Seq) + 1
-		return crdt.Dot{Origin: c.head.claims.own.Origin, Seq: c.seq}, stamp
+		c.seq = max(c.seq, c.head.included.own.Seq) + 1
+		return crdt.Dot{Origin: c.head.included.own.Origin, Seq: c.seq}, stamp
 	}
 	c.memSeq++
-	return crdt.Dot{Origin: c.head.claims.memory.Origin, Seq: c.memSeq}, stamp
+	return crdt.Dot{Origin: c.head.included.memory.Origin, Seq: c.memSeq}, stamp
 }
 
 // put appends a local put. last is the key's newest version, or nil. stored is its record, which
 // only replicated keys need.
-func (c *committer) put(b *batch, op *Op, last *version, held *crdt.Record, ch crdt.Change) {
+func (c *committer) put(b *batch, op *Op, last *version, stored *crdt.Record, ch crdt.Change) {
 	cls := classOf(op.Key)
 	dot, stamp := c.tick(b, cls)
 	var r *crdt.Record
 	if cls.replicated {
-		r = crdt.Put(held, op.Key, op.Value, dot, stamp, ch)
+		r = crdt.Put(stored, op.Key, op.Value, dot, stamp, ch)
 	} else {
 		r = &crdt.Record{Key: op.Key, Value: op.Value, Dot: dot, Stamp: stamp}
 	}
@@ -40,15 +40,15 @@ func (c *committer) put(b *batch, op *Op, last *version, held *crdt.Record, ch c
 
 // delete appends the delete of an existing key. last is the key's newest version. stored is its
 // record, or nil if it has not been read yet.
-func (c *committer) delete(b *batch, key []byte, last *version, held *crdt.Record) {
+func (c *committer) delete(b *batch, key []byte, last *version, stored *crdt.Record) {
 	cls := classOf(key)
 	dot, stamp := c.tick(b, cls)
 	r := &crdt.Record{Key: key, Deleted: true, Dot: dot, Stamp: stamp}
 	if cls.replicated {
-		if held == nil {
-			held = c.held(key, last)
+		if stored == nil {
+			stored = c.storedRecord(key, last)
 		}
-		r = crdt.Delete(held, key, dot, stamp)
+		r = crdt.Delete(stored, key, dot, stamp)
 	}
 	c.write(b, r, cls, last)
 }
@@ -62,21 +62,21 @@ func (c *committer) write(b *batch, r *crdt.Record, cls class, last *version) {
 	if r.Lease != 0 {
 		c.lease(b, r, cls)
 	}
-	born := r.Stamp
+	createdAt := r.Stamp
 	if last != nil && !r.Deleted && last.uid == hashUID(r.UID) {
-		born = last.born
+		createdAt = last.createdAt
 	}
-	onDisk := c.append(b, r, cls, last, born)
-	c.note(r.Dot, cls)
+	onDisk := c.append(b, r, cls, last, createdAt)
+	c.includeOwn(r.Dot, cls)
 	if cls.replicated && onDisk {
-		c.request.hold = true
+		c.request.needsPeer = true
 	}
 }
 
 // append gives a change the next revision and adds it to the batch, the index and, depending on its
 // class, the disk. replaced is the previous version, or nil. createdAt is the creation time of the
 // object's incarnation. It reports whether the change goes to disk.
-func (c *committer) append(b *batch, r *crdt.Record, cls class, replaced *version, born crdt.Stamp) (onDisk bool) {
+func (c *committer) append(b *batch, r *crdt.Record, cls class, replaced *version, createdAt crdt.Stamp) (onDisk bool) {
 	c.rev = c.rev.Next(c.now, c.node)
 	r.Mod, r.Create, r.Version = c.rev, 0, 0
 	if !r.Deleted {
@@ -86,18 +86,18 @@ func (c *committer) append(b *batch, r *crdt.Record, cls class, replaced *versio
 		}
 	}
 	c.head.shared.last = int64(c.rev)
-	return c.place(b, r, cls, replaced, born)
+	return c.place(b, r, cls, replaced, createdAt)
 }
 
 // place is append for a change that already has its revision.
-func (c *committer) place(b *batch, r *crdt.Record, cls class, replaced *version, born crdt.Stamp) (onDisk bool) {
+func (c *committer) place(b *batch, r *crdt.Record, cls class, replaced *version, createdAt crdt.Stamp) (onDisk bool) {
 	if replaced != nil && replaced.lease != 0 && replaced.lease != r.Lease {
 		c.store.lessor.detach(replaced.lease, r.Key)
 	}
 	if cls.durable {
 		c.scratch = crdt.AppendRecord(c.scratch[:0], r)
-		c.tally.rev = max(c.tally.rev, int64(r.Mod)) // an installed snapshot may have lower revisions
-		c.tally.records++
+		c.summary.rev = max(c.summary.rev, int64(r.Mod)) // an installed snapshot may have lower revisions
+		c.summary.records++
 		b.logged = true
 		if b.bulk != nil {
 			b.bulk.add(int64(r.Mod), c.scratch)
@@ -108,9 +108,9 @@ func (c *committer) place(b *batch, r *crdt.Record, cls class, replaced *version
 		onDisk = true
 	} else {
 		detach(r)
-		onDisk = cls.holders && c.keepHolder(b, r, replaced)
+		onDisk = cls.persistsHolder && c.persistHolder(b, r, replaced)
 	}
-	v := newVersion(r, cls, born)
+	v := newVersion(r, cls, createdAt)
 	v.silent = r.Deleted && replaced == nil
 	if !v.silent {
 		b.changes = append(b.changes, &change{rec: r, prev: replaced})

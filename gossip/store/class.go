@@ -7,11 +7,11 @@ import (
 
 // class says where the changes of a key are kept and whether peers get them.
 type class struct {
-	name       string
-	durable    bool // written to disk before it is visible
-	replicated bool // sent to peers
-	evicted    bool // the oldest keys are deleted above a size limit
-	holders    bool // a change of a Lease's holder is also written to disk, see lease_holder.go
+	name           string
+	durable        bool // written to disk before it is visible
+	replicated     bool // sent to peers
+	evicted        bool // the oldest keys are deleted above a size limit
+	persistsHolder bool // a change of a Lease's holder is also written to disk, see lease_holder.go
 }
 
 // The classes of keys.
@@ -24,7 +24,7 @@ var (
 	// memory is for short-lived keys that change often. They never reach the disk.
 	memory = class{name: "memory", replicated: true}
 	// lock is like memory, for Leases that their holder renews constantly.
-	lock = class{name: "lock", replicated: true, holders: true}
+	lock = class{name: "lock", replicated: true, persistsHolder: true}
 	// event is like memory, for keys that accumulate.
 	event = class{name: "event", replicated: true, evicted: true}
 	// derived is for node Leases. They are memory-only and never merged.

@@ -21,7 +21,9 @@ func checkClock(now time.Time) error {
 }
 
 // plausibleRevision reports whether a revision's time is in the valid range or shortly after it.
-func inReach(r crdt.Revision) bool { return r >= 0 && r.Time().Before(crdt.LastTime.AddDate(1, 0, 0)) }
+func plausibleRevision(r crdt.Revision) bool {
+	return r >= 0 && r.Time().Before(crdt.LastTime.AddDate(1, 0, 0))
+}
 
 // readClock reads the clock for a new batch. It logs when the clock becomes invalid and when it
 // becomes valid again.

@@ -19,15 +19,15 @@ type batch struct {
 	changes []*change
 	bytes   int
 	disk    *pebble.Batch // nil while nothing goes to disk
-	bulk    *bulk // changes that are ingested as a table instead; may be nil
-	logged  bool // contains durable changes
-	upTo    int64 // revision of the newest durable change
-	reset   bool // the retained history was dropped: watchers end
+	bulk    *bulk         // changes that are ingested as a table instead; may be nil
+	logged  bool          // contains durable changes
+	upTo    int64         // revision of the newest durable change
+	reset   bool          // the retained history was dropped: watchers end
 	view    *view
 
 	term     term.ID // the term that starts with this batch, zero for none
-	abandons bool // earlier unconfirmed batches are not part of the history
-	hidden   bool // part of an incomplete snapshot: never visible
+	abandons bool    // earlier unconfirmed batches are not part of the history
+	hidden   bool    // part of an incomplete snapshot: never visible
 }
 
 // committer evaluates writes in order. Its fields belong to the goroutine that
@@ -36,69 +36,69 @@ type committer struct {
 	store *Store
 	head  head
 
-	node       crdt.NodeNumber
-	rev        crdt.Revision // last issued
-	seq        uint64        // last issued to a durable change
-	memSeq     uint64        // last issued to a change kept in memory only
-	clock      crdt.Clock
-	issued     crdt.Revision // the highest ever issued
-	reserved   ceiling
-	pace       pace
-	tally      tally
-	now        time.Time // when the current batch began
-	wrongClock error // why now is invalid, or nil
-	request    *request                 // being evaluated
-	unsaved    map[crdt.Origin]struct{} // version vector entries changed in the current batch
-	holders    map[string]struct{}      // keys of Leases whose holder, or tombstone, is on disk
-	orphans    crdt.Vector // see lease_holder.go
+	node         crdt.NodeNumber
+	rev          crdt.Revision // last issued
+	seq          uint64        // last issued to a durable change
+	memSeq       uint64        // last issued to a change kept in memory only
+	clock        crdt.Clock
+	issued       crdt.Revision // the highest ever issued
+	reserved     ceiling
+	uptimeBound  uptimeBound
+	summary      logSummary
+	now          time.Time                // when the current batch began
+	wrongClock   error                    // why now is invalid, or nil
+	request      *request                 // being evaluated
+	unsaved      map[crdt.Origin]struct{} // version vector entries changed in the current batch
+	leasesOnDisk map[string]struct{}      // keys of Leases whose holder, or tombstone, is on disk
+	orphans      crdt.Vector              // see lease_holder.go
 
-	bulks    int // number of tables created
+	bulks    int   // number of tables created
 	inFlight *bulk // the last table, until it is ingested
 
-	leads      bool // this node has started a term since the store was opened
-	copies     uint64 // number of the current [Copy]
-	overlay    *overlay // nil unless a leader's snapshot is being installed
-	doubt      bool // the disk may have been restored, see Config.RunFile
-	space      func() error // checks for free space, once per batch
-	leased     func() bool // see [Leader]; checked once per batch
-	events     eviction
-	tombstones tombstones
-	garbage    []int64 // revisions to delete from the log
-	settled    bool    // the history has been trimmed to the floor
-	stale      bool // tombstones or old history were dropped since the last view
-	scratch    []byte
+	leads         bool             // this node has started a term since the store was opened
+	copies        uint64           // number of the current [Copy]
+	install       *snapshotInstall // nil unless a leader's snapshot is being installed
+	maybeRestored bool             // the disk may have been restored, see Config.RunFile
+	space         func() error     // checks for free space, once per batch
+	leased        func() bool      // see [Leader]; checked once per batch
+	events        eviction
+	tombstones    tombstones
+	garbage       []int64 // revisions to delete from the log
+	settled       bool    // the history has been trimmed to the floor
+	stale         bool    // tombstones or old history were dropped since the last view
+	scratch       []byte
 }
 
-func newCommitter(s *Store, ld *loader, reserved ceiling, p pace) *committer {
+func newCommitter(s *Store, ld *loader, reserved ceiling, p uptimeBound) *committer {
 	return &committer{
-		store:      s,
-		head:       ld.head,
-		node:       s.cfg.Node,
-		unsaved:    make(map[crdt.Origin]struct{}),
-		holders:    make(map[string]struct{}),
-		orphans:    crdt.Vector{},
-		tombstones: ld.tombstones,
-		rev:        crdt.Revision(ld.head.rev),
-		seq:        reserved.seq,
-		clock:      ld.clock,
-		reserved:   reserved,
-		pace:       p,
-		tally:      ld.tally,
-		events:     eviction{limit: s.cfg.EventBytes},
-		settled:    true,
+		store:        s,
+		head:         ld.head,
+		node:         s.cfg.Node,
+		unsaved:      make(map[crdt.Origin]struct{}),
+		leasesOnDisk: make(map[string]struct{}),
+		orphans:      crdt.Vector{},
+		tombstones:   ld.tombstones,
+		rev:          crdt.Revision(ld.head.rev),
+		seq:          reserved.seq,
+		clock:        ld.clock,
+		reserved:     reserved,
+		uptimeBound:  p,
+		summary:      ld.summary,
+		events:       eviction{limit: s.cfg.EventBytes},
+		settled:      true,
 	}
 }
 
 // begin recovers the Leases on disk, reserves the first revisions and finishes an interrupted
 // compaction.
-func (c *committer) begin(held []*crdt.Record, garbage []version) error {
+func (c *committer) begin(leases []*crdt.Record, garbage []version) error {
 	now := c.store.opened
 	b := c.store.db.NewBatch()
-	c.recoverHolders(b, held, now)
+	c.recoverHolders(b, leases, now)
 	c.issued = c.rev
 	c.raise(b, now, c.store.cfg.uptime())
-	if !c.doubt {
-		c.vouch(b)
+	if !c.maybeRestored {
+		c.writeRunID(b)
 	}
 	if err := errors.Join(b.Commit(pebble.Sync), b.Close()); err != nil {
 		return fmt.Errorf("reserve revisions: %w", err)
@@ -115,9 +115,9 @@ func (c *committer) release() error {
 	}
 	b := c.store.db.NewBatch()
 	c.must(b.Set(ceilingKey, encodeCeiling(ceiling{rev: rev, seq: c.seq}), nil))
-	c.must(b.Delete(paceKey, nil))
-	if !c.doubt {
-		c.vouch(b)
+	c.must(b.Delete(uptimeBoundKey, nil))
+	if !c.maybeRestored {
+		c.writeRunID(b)
 	}
 	if err := errors.Join(b.Commit(pebble.Sync), b.Close()); err != nil {
 		return fmt.Errorf("release revisions: %w", err)
@@ -128,7 +128,7 @@ func (c *committer) release() error {
 // run commits queued requests in batches until ctx ends or the log fails. It sends the batches to
 // out in order.
 func (c *committer) run(ctx context.Context, out chan<- *batch) error {
-	defer c.refuse()
+	defer c.failQueued()
 	for {
 		first, ok := c.next(ctx, out)
 		if !ok {
@@ -149,7 +149,7 @@ func (c *committer) run(ctx context.Context, out chan<- *batch) error {
 		c.store.feed(b.view)
 		out <- b
 		c.trim(trimBusy + 2*changes)
-		c.forget()
+		c.purgeTombstones()
 	}
 }
 
@@ -166,8 +166,8 @@ func (c *committer) next(ctx context.Context, out chan<- *batch) (*request, bool
 		if c.trim(trimIdle) {
 			continue
 		}
-		if c.forget(); c.stale {
-			c.pass(&batch{view: c.freeze()}, out)
+		if c.purgeTombstones(); c.stale {
+			c.sendUnsynced(&batch{view: c.freeze()}, out)
 			continue
 		}
 		if err := c.sweep(); err != nil {
@@ -204,14 +204,14 @@ func (c *committer) fill(b *batch) {
 }
 
 // sendUnsynced sends a batch that needs no sync to the publisher.
-func (c *committer) pass(b *batch, out chan<- *batch) {
+func (c *committer) sendUnsynced(b *batch, out chan<- *batch) {
 	<-c.store.idle
 	c.store.feed(b.view)
 	out <- b
 }
 
 // failQueued fails the requests that are still queued when the committer ends.
-func (c *committer) refuse() {
+func (c *committer) failQueued() {
 	for {
 		select {
 		case r := <-c.store.queue:
@@ -271,16 +271,16 @@ func (c *committer) seal(b *batch) error {
 	if err := c.reserve(b); err != nil {
 		return err
 	}
-	c.saveClaims(b)
+	c.saveVector(b)
 	c.dropEmptyBulk(b)
-	c.bound()
+	c.limitHistory()
 	b.view = c.freeze()
 	if b.disk == nil && !b.logged {
 		return nil
 	}
 	if b.logged {
-		b.upTo = c.tally.rev
-		c.must(c.disk(b).Set(tallyKey, encodeTally(c.tally), nil))
+		b.upTo = c.summary.rev
+		c.must(c.disk(b).Set(summaryKey, encodeSummary(c.summary), nil))
 	}
 	if err := c.awaitBulk(); err != nil {
 		return err

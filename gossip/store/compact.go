@@ -49,7 +49,7 @@ func (c *committer) setFloor(rev int64) {
 
 // limitHistory raises the floor when the retained history exceeds a limit. It frees an eighth of
 // each limit, so that this does not happen on every write.
-func (c *committer) bound() {
+func (c *committer) limitHistory() {
 	h, cfg := &c.head, &c.store.cfg
 	if len(h.history) <= cfg.HistoryEntries && h.historyBytes <= cfg.HistoryBytes && h.historyMemory <= cfg.HistoryMemory {
 		return
@@ -84,9 +84,9 @@ func (c *committer) trim(limit int) bool {
 	}
 	before := len(c.head.history)
 	to := min(floor, c.store.pins.trim(floor, force)) // pins may be further ahead, from before a snapshot
-	past := c.head.past.Clone()
-	garbage, done := c.head.trim(to, limit, func(v *version) { c.leavePast(past, v) })
-	c.head.past = past
+	compacted := c.head.compacted.Clone()
+	garbage, done := c.head.trim(to, limit, func(v *version) { c.markCompacted(compacted, v) })
+	c.head.compacted = compacted
 	c.collect(garbage)
 	c.settled = done && to == c.head.floor
 	c.stale = c.stale || c.settled // a new view frees the old one's memory
@@ -94,17 +94,17 @@ func (c *committer) trim(limit int) bool {
 }
 
 // markCompacted adds v to the vector of changes that have left the retained history.
-func (c *committer) leavePast(past crdt.Vector, v *version) {
-	c.leaveDot(past, v.dot)
+func (c *committer) markCompacted(compacted crdt.Vector, v *version) {
+	c.markDotCompacted(compacted, v.dot)
 	if !v.joined {
 		return
 	}
 	if r, err := c.store.record(v); err == nil {
 		for o, seq := range r.Seen() {
-			c.leaveDot(past, crdt.Dot{Origin: o, Seq: seq})
+			c.markDotCompacted(compacted, crdt.Dot{Origin: o, Seq: seq})
 		}
 	} else {
-		past.Join(c.head.claims.vector()) // covering too much is safe
+		compacted.Join(c.head.included.vector()) // covering too much is safe
 	}
 }
 
@@ -143,12 +143,12 @@ func (c *committer) sweepSome(revs []int64) (err error) {
 	b := c.store.db.NewBatch()
 	defer func() { err = errors.Join(err, b.Close()) }()
 	c.must(b.Set(floorKey, encodeNumber(c.head.floor), nil))
-	c.must(b.Set(pastKey, lasting(c.head.past).Append(nil), nil))
-	c.must(b.Set(forgotKey, c.head.forgotten.Append(nil), nil))
+	c.must(b.Set(compactedKey, durableOrigins(c.head.compacted).Append(nil), nil))
+	c.must(b.Set(forgottenVectorKey, c.head.forgotten.Append(nil), nil))
 	c.must(b.Set(lastForgottenKey, encodeNumber(c.head.lastForgotten), nil))
-	left := c.tally
+	left := c.summary
 	left.records -= int64(len(revs))
-	c.must(b.Set(tallyKey, encodeTally(left), nil))
+	c.must(b.Set(summaryKey, encodeSummary(left), nil))
 	for _, rev := range revs {
 		c.must(b.Delete(numberKey(logPrefix, rev), nil))
 	}
@@ -158,6 +158,6 @@ func (c *committer) sweepSome(revs []int64) (err error) {
 	if err := b.Commit(pebble.NoSync); err != nil {
 		return fmt.Errorf("remove compacted revisions: %w", err)
 	}
-	c.tally = left
+	c.summary = left
 	return nil
 }

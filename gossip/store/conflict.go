@@ -47,7 +47,7 @@ func (s *Store) Conflicts(ctx context.Context) ([]crdt.Conflict, error) {
 }
 
 // recordConflicts stores the conflicts that are not stored yet.
-func (c *committer) keepConflicts(b *batch, lost []crdt.Conflict) {
+func (c *committer) recordConflicts(b *batch, lost []crdt.Conflict) {
 	added := map[string]bool{}
 	for i := range lost {
 		if strings.HasPrefix(lost[i].Key, "/moot/") || !classOf([]byte(lost[i].Key)).durable {
@@ -92,7 +92,7 @@ func (c *committer) trimConflicts(b *batch, prefix string) {
 		return
 	}
 	slices.SortFunc(all, func(x, y kept) int {
-		return cmp.Or(cmp.Compare(x.ver.born, y.ver.born), bytes.Compare(x.key, y.key))
+		return cmp.Or(cmp.Compare(x.ver.createdAt, y.ver.createdAt), bytes.Compare(x.key, y.key))
 	})
 	for _, k := range all[:len(all)-maxConflicts] {
 		c.delete(b, k.key, k.ver, nil)

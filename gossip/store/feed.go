@@ -13,7 +13,7 @@ import (
 // Start says where a follower continues.
 type Start struct {
 	Terms term.Line // the terms of the leader's history
-	From  int64 // the follower's history is the same up to this revision
+	From  int64     // the follower's history is the same up to this revision
 	// Whole means that a snapshot comes first: the current state of all keys that changed after
 	// From, instead of each change. The follower's readers switch to it atomically.
 	Whole bool
@@ -24,14 +24,14 @@ type Start struct {
 // Segment is a part of the leader's history or snapshot that is sent to a follower.
 type Segment struct {
 	Records  []*crdt.Record // in revision order, with the leader's revisions
-	Revision int64 // the follower is complete up to this revision; 0 within a snapshot
-	Vector   crdt.Vector // the version vector at Revision; nil if the leader has more to send
-	Floor    int64 // the history before this revision is compacted
+	Revision int64          // the follower is complete up to this revision; 0 within a snapshot
+	Vector   crdt.Vector    // the version vector at Revision; nil if the leader has more to send
+	Floor    int64          // the history before this revision is compacted
 
 	// Set only in the last segment of a snapshot:
 	Terms         term.Line
 	Forgotten     crdt.Vector // deletes whose tombstones are gone
-	LastForgotten int64 // the newest revision of such a delete
+	LastForgotten int64       // the newest revision of such a delete
 }
 
 // Feed sends this replica's history to one follower. It is not safe for concurrent use.
@@ -42,9 +42,9 @@ type Feed struct {
 	next  int64 // the follower has all changes up to this revision
 	floor int64 // the last floor sent
 
-	state   *view // the snapshot being sent, or nil
-	rest    []*version
-	release func()
+	snapshot *view // the snapshot being sent, or nil
+	rest     []*version
+	release  func()
 }
 
 // Feed returns a stream of the history that a follower at the given position lacks. This replica
@@ -54,10 +54,10 @@ func (s *Store) Feed(from Position) (*Feed, error) {
 	if v.shared.partial || len(v.shared.terms) == 0 {
 		return nil, fmt.Errorf("send history: this replica has no complete history")
 	}
-	if !v.claims.includes(from.Vector) {
+	if !v.included.includes(from.Vector) {
 		return nil, fmt.Errorf("send history: %w: the follower has changes that this replica lacks", ErrDiverged)
 	}
-	f := &Feed{store: s, wake: make(chan struct{}, 1), start: Start{Terms: v.shared.terms, Vector: v.claims.vector()}, floor: v.floor}
+	f := &Feed{store: s, wake: make(chan struct{}, 1), start: Start{Terms: v.shared.terms, Vector: v.included.vector()}, floor: v.floor}
 	fork, related := term.Fork(v.shared.terms, v.shared.last, from.Terms, from.Revision)
 	switch {
 	case !related || fork < max(v.lastForgotten, from.LastForgotten):
@@ -68,14 +68,14 @@ func (s *Store) Feed(from Position) (*Feed, error) {
 	}
 	f.next = f.start.From
 	if f.start.Whole {
-		if err := f.gather(v); err != nil {
+		if err := f.beginSnapshot(v); err != nil {
 			return nil, err
 		}
 	}
 	s.hub.mu.Lock()
 	defer s.hub.mu.Unlock()
 	if s.hub.closed {
-		f.letGo()
+		f.unpin()
 		return nil, ErrClosed
 	}
 	s.hub.feeds[f] = struct{}{}
@@ -91,11 +91,11 @@ func (f *Feed) Close() {
 	h.mu.Lock()
 	delete(h.feeds, f)
 	h.mu.Unlock()
-	f.letGo()
+	f.unpin()
 }
 
 // unpin allows compaction of the snapshot's revision.
-func (f *Feed) letGo() {
+func (f *Feed) unpin() {
 	if f.release != nil {
 		f.release()
 		f.release = nil
@@ -104,12 +104,12 @@ func (f *Feed) letGo() {
 
 // beginSnapshot collects the newest version of each key that changed after the start, and of all
 // memory-only keys.
-func (f *Feed) gather(v *view) error {
-	if !f.store.pins.hold(v.rev) {
+func (f *Feed) beginSnapshot(v *view) error {
+	if !f.store.pins.pin(v.rev) {
 		return fmt.Errorf("send history: %w", ErrCompacted)
 	}
 	f.release = func() { f.store.pins.release(v.rev) }
-	f.state = v
+	f.snapshot = v
 	v.items.Ascend(func(it *item) bool {
 		if n := it.newest(); n.rev > f.start.From || n.rec != nil {
 			f.rest = append(f.rest, n)
@@ -125,8 +125,8 @@ func (f *Feed) gather(v *view) error {
 // start a new feed.
 func (f *Feed) Next(ctx context.Context) (Segment, error) {
 	for {
-		if f.state != nil {
-			return f.nextOfState()
+		if f.snapshot != nil {
+			return f.nextOfSnapshot()
 		}
 		seg, ok, err := f.nextOfHistory()
 		if ok || err != nil {
@@ -144,7 +144,7 @@ func (f *Feed) Next(ctx context.Context) (Segment, error) {
 	}
 }
 
-func (f *Feed) nextOfState() (Segment, error) {
+func (f *Feed) nextOfSnapshot() (Segment, error) {
 	n, size := 0, 0
 	for n < len(f.rest) && size < FrameBytes && n < frameRecords {
 		size += int(f.rest[n].size)
@@ -159,10 +159,10 @@ func (f *Feed) nextOfState() (Segment, error) {
 	if len(f.rest) > 0 {
 		return seg, nil
 	}
-	v := f.state
-	f.letGo()
-	f.state, f.next, f.floor = nil, v.rev, v.rev
-	seg.Revision, seg.Vector, seg.Floor = v.rev, v.claims.vector(), v.rev
+	v := f.snapshot
+	f.unpin()
+	f.snapshot, f.next, f.floor = nil, v.rev, v.rev
+	seg.Revision, seg.Vector, seg.Floor = v.rev, v.included.vector(), v.rev
 	seg.Terms, seg.Forgotten, seg.LastForgotten = v.shared.terms, v.forgotten, v.lastForgotten
 	return seg, nil
 }
@@ -198,7 +198,7 @@ func (f *Feed) nextOfHistory() (Segment, bool, error) {
 		return Segment{}, false, err
 	}
 	if seg.Revision == v.rev {
-		seg.Vector = v.claims.vector()
+		seg.Vector = v.included.vector()
 	}
 	if v.floor > f.floor {
 		seg.Floor, f.floor = v.floor, v.floor

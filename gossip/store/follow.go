@@ -59,8 +59,8 @@ func (c *committer) ensureTerm(b *batch) {
 func (c *committer) lead(b *batch, id term.ID, after int64) {
 	h := &c.head
 	c.leads = true
-	if c.overlay != nil {
-		c.overlay.giveUp(c, b)
+	if c.install != nil {
+		c.install.abort(c, b)
 	}
 	c.copies++ // invalidates the last Copy
 	c.rev = max(c.rev, crdt.Revision(after)).Next(c.now, c.node)
@@ -74,7 +74,7 @@ func (c *committer) lead(b *batch, id term.ID, after int64) {
 		c.must(c.disk(b).Set(floorKey, encodeNumber(h.floor), nil))
 	}
 	h.rev = start.First
-	h.shared = shared{terms: terms.Open(start), last: h.rev, memory: true}
+	h.shared = sharedPosition{terms: terms.Open(start), last: h.rev, memory: true}
 	c.must(c.disk(b).Set(sharedKey, h.shared.encode(), nil))
 	c.store.following.Store(false)
 	b.term = id
@@ -100,7 +100,7 @@ func (s *Store) Follow(ctx context.Context, id term.ID, start Start) (*Copy, err
 		b.term = id
 		s.following.Store(true)
 		if start.Whole {
-			return c.beginOverlay(b, start)
+			return c.beginInstall(b, start)
 		}
 		h.shared.terms = start.Terms
 		c.saveTerms(b, 0)
@@ -119,21 +119,21 @@ func (p *Copy) Append(ctx context.Context, seg Segment) error {
 		if p.number != c.copies || !c.store.following.Load() {
 			return fmt.Errorf("append history: %w: another copy has begun", ErrDiverged) // an abandoned Append may still be queued
 		}
-		if err := c.room(seg.Records); err != nil {
+		if err := c.checkSpaceFor(seg.Records); err != nil {
 			return err
 		}
-		if c.overlay == nil || c.overlay.before.Len() == 0 { // a table's revision range must contain no other records
+		if c.install == nil || c.install.before.Len() == 0 { // a table's revision range must contain no other records
 			c.beginBulk(b, seg.Records)
 		}
-		if c.overlay != nil {
-			return c.overlay.add(c, b, seg)
+		if c.install != nil {
+			return c.install.add(c, b, seg)
 		}
 		return c.replay(b, seg)
 	}})
 }
 
 // checkSpaceFor returns an error if a record is durable and the disk is too full.
-func (c *committer) room(records []*crdt.Record) error {
+func (c *committer) checkSpaceFor(records []*crdt.Record) error {
 	for _, r := range records {
 		if classOf(r.Key).durable {
 			return c.space()
@@ -163,7 +163,7 @@ func (c *committer) replay(b *batch, seg Segment) error {
 	before := h.shared.last
 	h.shared.last = seg.Revision
 	c.saveTerms(b, before)
-	c.claim(seg.Vector)
+	c.include(seg.Vector)
 	if floor := min(seg.Floor, h.rev); floor > h.floor {
 		c.setFloor(floor)
 	}
@@ -180,9 +180,9 @@ func (c *committer) saveTerms(b *batch, before int64) {
 }
 
 // replayOne appends one change of the leader. alive is the existing version, or nil.
-func (c *committer) replayOne(b *batch, came *crdt.Record, alive *version) {
-	cls := classOf(came.Key)
-	r := *came // do not modify the caller's records
+func (c *committer) replayOne(b *batch, incoming *crdt.Record, alive *version) {
+	cls := classOf(incoming.Key)
+	r := *incoming // do not modify the caller's records
 	c.rev = r.Mod
 	c.clock.High = max(c.clock.High, r.Latest())
 	if !r.Deleted && r.Lease != 0 {

@@ -268,7 +268,7 @@ func TestOlderVersionRan(t *testing.T) {
 
 // TestPartialSnapshot: if the leader disappears during a snapshot, the follower keeps all its
 // earlier changes, also after a restart.
-func TestStateTakenOverInPart(t *testing.T) {
+func TestPartialSnapshot(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		a := member(t, 1)
 		cfg := testConfig(t)
@@ -316,7 +316,7 @@ func TestStateTakenOverInPart(t *testing.T) {
 
 // TestSnapshotFromTwoLeaders: the leader disappears during a snapshot, and the next leader does not
 // send the keys that it has unchanged.
-func TestStateTakenOverTwice(t *testing.T) {
+func TestSnapshotFromTwoLeaders(t *testing.T) {
 	a, c := member(t, 1), member(t, 3)
 	cfg := testConfig(t)
 	cfg.Node, cfg.BallastBytes, cfg.FS = 2, 0, vfs.NewMem()

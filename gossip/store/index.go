@@ -17,34 +17,34 @@ const indexDegree = 16
 // version is one version of a key. It has everything that a read or a comparison needs except the
 // value.
 type version struct {
-	rev     int64
-	create  int64
-	version int64
-	lease   int64
-	dot     crdt.Dot
-	born    crdt.Stamp // when this incarnation was created, on any node; for a delete, the deleted incarnation's time, or zero if unknown
-	sum     uint64 // its part of the digest
-	rec     *crdt.Record // the change itself, for keys kept in memory only
-	size    int32        // bytes of key, value and state
-	uid     uint32 // hash of the object's UID, which distinguishes incarnations
-	deleted bool
-	joined  bool // result of a merge: the dot alone does not identify its content
-	silent  bool // a delete of a key that did not exist: no event
-	again   bool // the key had an earlier incarnation
+	rev       int64
+	create    int64
+	version   int64
+	lease     int64
+	dot       crdt.Dot
+	createdAt crdt.Stamp   // when this incarnation was created, on any node; for a delete, the deleted incarnation's time, or zero if unknown
+	sum       uint64       // its part of the digest
+	rec       *crdt.Record // the change itself, for keys kept in memory only
+	size      int32        // bytes of key, value and state
+	uid       uint32       // hash of the object's UID, which distinguishes incarnations
+	deleted   bool
+	joined    bool // result of a merge: the dot alone does not identify its content
+	silent    bool // a delete of a key that did not exist: no event
+	recreated bool // the key had an earlier incarnation
 }
 
-func newVersion(r *crdt.Record, c class, born crdt.Stamp) version {
+func newVersion(r *crdt.Record, c class, createdAt crdt.Stamp) version {
 	v := version{
-		rev:     int64(r.Mod),
-		create:  int64(r.Create),
-		version: r.Version,
-		lease:   r.Lease,
-		dot:     r.Dot,
-		born:    born,
-		size:    int32(len(r.Key) + len(r.Value) + len(r.Meta)),
-		uid:     hashUID(r.UID),
-		deleted: r.Deleted,
-		joined:  r.Joined(),
+		rev:       int64(r.Mod),
+		create:    int64(r.Create),
+		version:   r.Version,
+		lease:     r.Lease,
+		dot:       r.Dot,
+		createdAt: createdAt,
+		size:      int32(len(r.Key) + len(r.Value) + len(r.Meta)),
+		uid:       hashUID(r.UID),
+		deleted:   r.Deleted,
+		joined:    r.Joined(),
 	}
 	if c.counted() {
 		v.sum = digestOf(r)
@@ -53,16 +53,16 @@ func newVersion(r *crdt.Record, c class, born crdt.Stamp) version {
 		v.rec = r
 	}
 	if v.deleted {
-		v.born = 0
+		v.createdAt = 0
 	}
 	return v
 }
 
 // inherit copies the facts about the key's incarnations from the previous version.
-func (v *version) follow(last *version) {
-	v.again = last.again || last.deleted && !v.deleted
+func (v *version) inherit(last *version) {
+	v.recreated = last.recreated || last.deleted && !v.deleted
 	if v.deleted {
-		v.born = last.born
+		v.createdAt = last.createdAt
 	}
 }
 
@@ -98,7 +98,7 @@ func (it *item) at(rev int64) *version {
 
 // isSyntheticDelete reports whether version i is the delete that the store inserts when one change
 // of a peer replaces an object with another. No client made that delete.
-func (it *item) between(i int) bool {
+func (it *item) isSyntheticDelete(i int) bool {
 	return it.versions[i].deleted && i+1 < len(it.versions) && it.versions[i+1].dot == it.versions[i].dot
 }
 
@@ -146,7 +146,7 @@ func (h *head) add(key []byte, v version) []byte {
 	next := &item{key: key}
 	if old, ok := h.items.Get(next); ok {
 		next.key = old.key
-		v.follow(old.newest())
+		v.inherit(old.newest())
 		h.digest = h.digest.without(old.newest())
 		next.versions = append(old.versions, v)
 	} else {
@@ -176,7 +176,7 @@ func (h *head) freeze() *view {
 	v := h.view
 	v.items = h.items.Clone()
 	v.history = slices.Clip(h.history)
-	v.marks = slices.Clip(h.marks)
+	v.advances = slices.Clip(h.advances)
 	return &v
 }
 
@@ -194,10 +194,10 @@ func (h *head) trim(to int64, limit int, note func(*version)) (garbage []version
 	h.history = h.history[n:]
 	done = len(h.history) == 0 || h.history[0].rev >= to
 	n = 0
-	for n < len(h.marks) && (len(h.history) == 0 || h.marks[n].rev < h.history[0].rev) {
+	for n < len(h.advances) && (len(h.history) == 0 || h.advances[n].rev < h.history[0].rev) {
 		n++
 	}
-	h.marks = h.marks[n:]
+	h.advances = h.advances[n:]
 	return garbage, done
 }
 

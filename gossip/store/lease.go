@@ -118,8 +118,8 @@ func (s *Store) Grant(ctx context.Context, id, ttl int64) (Lease, error) {
 // arrive after the leader has changed.
 func (s *Store) grantHere(ctx context.Context, id, ttl int64) (Lease, error) {
 	l, err := s.lessor.grant(id, ttl)
-	if err == nil && s.hub.tailed() {
-		if err = s.tellLease(ctx, l.ID, l.TTL); errors.Is(err, ErrFollower) || errors.Is(err, ErrClock) {
+	if err == nil && s.hub.hasPeers() {
+		if err = s.announceLease(ctx, l.ID, l.TTL); errors.Is(err, ErrFollower) || errors.Is(err, ErrClock) {
 			s.lessor.drop(l.ID) // nothing was done
 		}
 	}
@@ -185,8 +185,8 @@ const keepAliveWithin = 5 * time.Second
 
 func (s *Store) keepAliveHere(ctx context.Context, id int64) (int64, error) {
 	ttl, err := s.lessor.keepAlive(id)
-	if err == nil && s.hub.tailed() {
-		err = s.tellLease(ctx, id, ttl)
+	if err == nil && s.hub.hasPeers() {
+		err = s.announceLease(ctx, id, ttl)
 	}
 	return ttl, err
 }

@@ -14,7 +14,7 @@ import (
 
 // load reads the log into a new committer. base is the origin in the file, and newOrigin says that
 // it was just created.
-func (s *Store) load(base crdt.Origin, drawn bool) error {
+func (s *Store) load(base crdt.Origin, newOrigin bool) error {
 	s.base = base
 	if err := s.checkFormat(); err != nil {
 		return err
@@ -36,25 +36,25 @@ func (s *Store) load(base crdt.Origin, drawn bool) error {
 	if s.mark, marked, err = disk.OpenMark(s.cfg.FS, s.cfg.Dir, s.cfg.Log); err != nil {
 		return err
 	}
-	if ld.tally, err = ld.checkWhole(s.cfg, s.db, marked); err != nil {
+	if ld.summary, err = ld.checkComplete(s.cfg, s.db, marked); err != nil {
 		return err
 	}
-	doubt, err := s.inDoubt(drawn)
+	maybeRestored, err := s.mayBeRestored(newOrigin)
 	if err != nil {
 		return err
 	}
-	issued, pace, err := s.lastIssued(reserved.rev, doubt || drawn)
+	issued, bound, err := s.lastIssued(reserved.rev, maybeRestored || newOrigin)
 	if err != nil {
 		return err
 	}
 	reserved.rev, reserved.seq = max(reserved.rev, ld.rev), max(reserved.seq, ld.seq)
-	if !inReach(reserved.rev) {
+	if !plausibleRevision(reserved.rev) {
 		return fmt.Errorf("a wrong clock has used up its revisions: the last one is dated %s", reserved.rev.Time().Format(time.DateOnly))
 	}
 	boot := max(issued, ld.rev).Next(s.opened, s.cfg.Node)
 	ld.head.rev, ld.head.boot = int64(boot), int64(boot)
-	s.committer = newCommitter(s, ld, reserved, pace)
-	s.committer.doubt = doubt
+	s.committer = newCommitter(s, ld, reserved, bound)
+	s.committer.maybeRestored = maybeRestored
 	return s.resume(ld, garbage)
 }
 
@@ -68,17 +68,17 @@ func (s *Store) resume(ld *loader, garbage []version) (err error) {
 	if s.lessor, err = ld.openLeases(s.db, s.cfg.Now); err != nil {
 		return err
 	}
-	held, err := s.readHolders()
+	leases, err := s.readHolders()
 	if err != nil {
 		return err
 	}
-	if err := s.committer.begin(held, garbage); err != nil {
+	if err := s.committer.begin(leases, garbage); err != nil {
 		return err
 	}
 	s.reached = s.committer.clock.High.Time()
-	if ld.aside != nil {
+	if ld.stash != nil {
 		s.queue <- &request{done: make(chan struct{}), do: func(c *committer, b *batch) error {
-			err := c.takeBack(b, ld.aside)
+			err := c.mergeStash(b, ld.stash)
 			if err != nil {
 				s.cfg.Log.Error("cannot restore the changes that an older version stashed", "err", err)
 			}
@@ -110,23 +110,23 @@ func (s *Store) checkFormat() error {
 type loader struct {
 	head       head
 	rev        crdt.Revision // highest revision seen
-	seq        uint64 // highest sequence number of this store's origin
+	seq        uint64        // highest sequence number of this store's origin
 	clock      crdt.Clock
-	aside      *aside
+	stash      *stash
 	tombstones tombstones
 	seen       map[int64]crdt.Vector // revision → version vector of a merged record
 
-	records int64 // read from the log
-	tally   tally // the log's summary of itself
+	records int64      // read from the log
+	summary logSummary // the log's summary of itself
 }
 
 // read loads the first view. It returns the versions that an interrupted compaction left behind.
 func (l *loader) read(db *pebble.DB, base crdt.Origin) (garbage []version, err error) {
 	h := &l.head
-	if h.claims.own.Origin, err = readOrigin(db, base); err != nil {
+	if h.included.own.Origin, err = readOrigin(db, base); err != nil {
 		return nil, err
 	}
-	h.claims.memory.Origin = drawVolatile()
+	h.included.memory.Origin = randomVolatileOrigin()
 	if err := l.readReplica(db); err != nil {
 		return nil, err
 	}
@@ -193,7 +193,7 @@ func (l *loader) addRecord(iter *pebble.Iterator) error {
 	l.head.add(bytes.Clone(rec.Key), v)
 	l.rev = max(l.rev, rec.Mod)
 	l.clock.High = max(l.clock.High, rec.Latest())
-	if rec.Dot.Origin == l.head.claims.own.Origin {
+	if rec.Dot.Origin == l.head.included.own.Origin {
 		l.seq = max(l.seq, rec.Dot.Seq)
 	}
 	return nil
@@ -202,10 +202,10 @@ func (l *loader) addRecord(iter *pebble.Iterator) error {
 // sweep removes the versions that no read at or after the floor needs from the index and the
 // history.
 func (l *loader) sweep() []version {
-	past := l.head.past
+	compacted := l.head.compacted
 	garbage, _ := l.head.trim(l.head.floor, len(l.head.history), func(v *version) {
-		past.Note(v.dot)
-		past.Join(l.seen[v.rev])
+		compacted.Note(v.dot)
+		compacted.Join(l.seen[v.rev])
 	})
 	l.head.items.Ascend(func(it *item) bool {
 		if v := it.newest(); v.deleted {

@@ -8,13 +8,13 @@ import (
 type pins struct {
 	mu      sync.Mutex
 	held    map[int64]int
-	trimmed int64 // versions needed only before this revision may be gone
-	waiting bool // a pin blocks compaction
+	trimmed int64  // versions needed only before this revision may be gone
+	waiting bool   // a pin blocks compaction
 	nudge   func() // called when compaction can continue
 }
 
 // pin pins rev. It returns false if rev may be compacted already.
-func (p *pins) hold(rev int64) bool {
+func (p *pins) pin(rev int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if rev < p.trimmed {
@@ -38,7 +38,7 @@ func (p *pins) release(rev int64) {
 }
 
 // trimmedTo returns the revision before which nothing can be pinned.
-func (p *pins) past() int64 {
+func (p *pins) trimmedTo() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.trimmed

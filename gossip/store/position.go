@@ -16,7 +16,7 @@ import (
 // Position is a replica's position in the history that the members share.
 type Position struct {
 	Terms    term.Line // the history's terms; empty if the replica has no shared history
-	Revision int64 // the history is on disk up to this revision
+	Revision int64     // the history is on disk up to this revision
 	// Memory says that the replica also has the memory-only keys, which a restart loses.
 	Memory bool
 	// Vector is the version vector of the visible state.
@@ -47,7 +47,7 @@ func (s *Store) Holds(revision int64) (holds, shared bool) {
 }
 
 // sharedPosition is a view's position in the shared history.
-type shared struct {
+type sharedPosition struct {
 	terms  term.Line
 	last   int64 // the history is complete up to this revision
 	memory bool
@@ -63,7 +63,7 @@ var (
 	promiseKey   = []byte("mpromise") // newest term that this node has promised to follow
 )
 
-func (p *shared) encode() []byte {
+func (p *sharedPosition) encode() []byte {
 	last := uint64(0) // 0 means the end of the log
 	if p.partial {
 		last = uint64(p.last) //nolint:gosec // revisions are positive
@@ -77,26 +77,26 @@ func (p *shared) encode() []byte {
 
 // readShared reads the log's position in the shared history. newest is the revision of the log's
 // last change.
-func readShared(db *pebble.DB, newest int64) (shared, error) {
+func readShared(db *pebble.DB, newest int64) (sharedPosition, error) {
 	b, err := getBytes(db, sharedKey)
 	if err != nil || b == nil {
-		return shared{}, err
+		return sharedPosition{}, err
 	}
 	run, err := getBytes(db, runKey)
 	if err != nil {
-		return shared{}, err
+		return sharedPosition{}, err
 	}
 	if same, err := getBytes(db, sharedRunKey); err != nil || !bytes.Equal(run, same) {
-		return shared{}, err
+		return sharedPosition{}, err
 	}
 	flags, n := binary.Uvarint(b)
 	last, m := binary.Uvarint(b[max(n, 0):])
 	if n <= 0 || m <= 0 {
-		return shared{}, errors.New("read shared history: malformed")
+		return sharedPosition{}, errors.New("read shared history: malformed")
 	}
-	p := shared{last: int64(last), partial: flags&1 != 0} //nolint:gosec // checked by terms
+	p := sharedPosition{last: int64(last), partial: flags&1 != 0} //nolint:gosec // checked by terms
 	if p.terms, err = term.DecodeLine(b[n+m:]); err != nil {
-		return shared{}, fmt.Errorf("read shared history: %w", err)
+		return sharedPosition{}, fmt.Errorf("read shared history: %w", err)
 	}
 	if !p.partial && len(p.terms) > 0 {
 		p.last = max(newest, p.terms[len(p.terms)-1].First)

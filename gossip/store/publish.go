@@ -11,7 +11,7 @@ import (
 // publish waits for each batch to be durable, makes it visible and answers its
 // callers, until batches is closed.
 func (s *Store) publish(batches <-chan *batch) error {
-	defer s.holds.releaseAll()
+	defer s.delayed.releaseAll()
 	var failed error
 	s.idle <- struct{}{}
 	for b := range batches {
@@ -21,7 +21,7 @@ func (s *Store) publish(batches <-chan *batch) error {
 				s.fail(failed)
 			} else {
 				failed = b.disk.Close()
-				s.remember(b)
+				s.writeMark(b)
 			}
 		}
 		s.idle <- struct{}{}
@@ -38,7 +38,7 @@ func (s *Store) publish(batches <-chan *batch) error {
 			b.answer(nil)
 			continue
 		}
-		s.unseen.pass(b)
+		s.unseen.add(b)
 	}
 	return failed
 }
@@ -64,7 +64,7 @@ func (s *Store) show(b *batch) {
 		s.hub.end(ErrCompacted)
 	}
 	s.shown.fire()
-	s.settle(b)
+	s.reply(b)
 }
 
 // timeDisk calls wait and records its start time, so that [Store.Fit] can detect a stuck disk.
@@ -86,7 +86,7 @@ func (s *Store) awaitDisk(b *batch) error {
 }
 
 // writeMark records the log's new end in the mark file.
-func (s *Store) remember(b *batch) {
+func (s *Store) writeMark(b *batch) {
 	if !b.logged {
 		return
 	}

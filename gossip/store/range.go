@@ -91,7 +91,7 @@ func (s *Store) pinned(rev int64) (v *view, release func(), err error) {
 			}
 			pin = rev
 		}
-		if s.pins.hold(pin) {
+		if s.pins.pin(pin) {
 			return v, func() { s.pins.release(pin) }, nil
 		}
 		if pin == rev {

@@ -30,7 +30,7 @@ type replica struct {
 
 // origins returns the store's origins for durable and for memory-only changes.
 func (s *Store) origins() (durable, memory crdt.Origin) {
-	c := &s.view.Load().claims
+	c := &s.view.Load().included
 	return c.own.Origin, c.memory.Origin
 }
 
@@ -214,7 +214,7 @@ func (r *replica) value(key string, now []KeyValue, uid string) []byte {
 		return strconv.AppendInt(nil, r.rng.Int64N(1000), 10)
 	}
 	kind, part := "ConfigMap", "data"
-	if classOf([]byte(key)).holders {
+	if classOf([]byte(key)).persistsHolder {
 		kind, part = "Lease", "spec"
 	}
 	object := map[string]any{}
@@ -258,7 +258,7 @@ func (r *replica) restart() {
 	}
 	r.say("%d restarts with %s", r.id, r.vector(r.s.Vector()))
 	r.drain()
-	before, locks := lasting(r.s.Vector()), r.locks()
+	before, locks := durableOrigins(r.s.Vector()), r.locks()
 	crashed := r.fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: r.rng.IntN(101), RNG: r.rng})
 	r.stop()
 	if r.rng.IntN(2) == 0 {
@@ -282,7 +282,7 @@ func (r *replica) locks() map[string]*leaseObject {
 	}
 	locks := map[string]*leaseObject{}
 	for _, kv := range res.KVs {
-		if l := holding(kv.Value); l != nil {
+		if l := leaseWithoutRenewal(kv.Value); l != nil {
 			locks[string(kv.Key)] = l
 		}
 	}

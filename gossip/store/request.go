@@ -10,11 +10,11 @@ type request struct {
 	prepared []prepared // for the operations of Then, and of Else after them; may be nil
 	do       func(*committer, *batch) error
 
-	res     TxnResult
-	err     error
-	hold    bool // peers should have its changes before it is answered
-	durable bool // answer once it is on disk, even if it is not visible yet
-	done    chan struct{} // closed when the outcome is durable and visible
+	res       TxnResult
+	err       error
+	needsPeer bool          // peers should have its changes before it is answered
+	durable   bool          // answer once it is on disk, even if it is not visible yet
+	done      chan struct{} // closed when the outcome is durable and visible
 }
 
 // submit queues r and waits for its outcome. When ctx ends first the write may

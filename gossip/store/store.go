@@ -31,25 +31,25 @@ type Store struct {
 	base  crdt.Origin // the origin in the file ORIGIN
 
 	options *pebble.Options
-	opened  time.Time // when the store was opened, by the local clock
+	opened  time.Time     // when the store was opened, by the local clock
 	started time.Duration // the same by Config.Uptime; the previous process had ended by then
-	reached time.Time // timestamp of the newest change at that time
+	reached time.Time     // timestamp of the newest change at that time
 
-	view   atomic.Pointer[view] // the visible state
-	logged atomic.Pointer[view] // the state on disk
-	fed    atomic.Pointer[view] // the state sent to followers; may not be on disk yet
-	unseen unconfirmed // batches that are on disk but not visible yet
-	recent *recent
-	cached cached
-	pins   pins
-	hub    *hub
-	lessor *lessor
-	holds  holds
-	stable atomic.Pointer[crdt.Vector] // the changes that all members include
-	away   atomic.Int32                // an [Away]
+	view    atomic.Pointer[view] // the visible state
+	logged  atomic.Pointer[view] // the state on disk
+	fed     atomic.Pointer[view] // the state sent to followers; may not be on disk yet
+	unseen  unconfirmed          // batches that are on disk but not visible yet
+	recent  *recent
+	cached  cached
+	pins    pins
+	hub     *hub
+	lessor  *lessor
+	delayed delayedReplies
+	stable  atomic.Pointer[crdt.Vector] // the changes that all members include
+	away    atomic.Int32                // an [Away]
 
 	leader    Leader // nil: writes are never forwarded
-	shown     shown
+	shown     visibleSignal
 	syncing   atomic.Pointer[time.Time] // start of the running sync, or nil
 	promised  atomic.Pointer[term.ID]
 	following atomic.Bool // this replica follows a leader and rejects local writes
@@ -58,9 +58,9 @@ type Store struct {
 	committer *committer    // owned by Run once it runs
 	idle      chan struct{} // holds a token while no batch is being synced
 
-	gate    sync.RWMutex // held for reading while the log is read
-	closing bool // under dbMu: Close has been called
-	closed  bool // under dbMu: the log is closed
+	dbMu    sync.RWMutex // held for reading while the log is read
+	closing bool         // under dbMu: Close has been called
+	closed  bool         // under dbMu: the log is closed
 
 	failure  chan struct{} // closed when the log can take no more writes
 	failOnce sync.Once
@@ -124,8 +124,8 @@ func (s *Store) Run(ctx context.Context) error {
 const failGrace = time.Second
 
 func (s *Store) start() error {
-	s.gate.Lock()
-	defer s.gate.Unlock()
+	s.dbMu.Lock()
+	defer s.dbMu.Unlock()
 	if s.closing {
 		return ErrClosed
 	}
@@ -138,18 +138,18 @@ func (s *Store) start() error {
 // Close ends Run, waits for it and closes the files. Reads under way finish;
 // later calls get [ErrClosed].
 func (s *Store) Close() error {
-	s.gate.Lock()
+	s.dbMu.Lock()
 	if !s.closing {
 		s.closing = true
 		close(s.stop)
 	}
-	s.gate.Unlock()
+	s.dbMu.Unlock()
 	if s.running.Load() {
 		<-s.stopped
 	}
 	s.hub.close()
-	s.gate.Lock()
-	defer s.gate.Unlock()
+	s.dbMu.Lock()
+	defer s.dbMu.Unlock()
 	if s.closed {
 		return nil
 	}
@@ -181,8 +181,8 @@ func (s *Store) CompactRevision() int64 { return s.view.Load().floor }
 
 // Size returns the bytes the store takes on disk.
 func (s *Store) Size() int64 {
-	s.gate.RLock()
-	defer s.gate.RUnlock()
+	s.dbMu.RLock()
+	defer s.dbMu.RUnlock()
 	if s.closed || s.failed() {
 		return 0
 	}

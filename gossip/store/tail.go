@@ -39,20 +39,20 @@ type Tail struct {
 	// means no delay. Set it before calling Next.
 	Delay func(crdt.Origin) time.Duration
 
-	store   *Store
-	merged  bool // see [Store.TailToMerge]
-	wake    chan struct{}
-	have    crdt.Vector // the peer's version vector once it has applied all returned frames
-	sent    crdt.Vector   // the last Frame.Vector
-	next    int64 // the history before this revision has been handled
-	pending time.Time // when the delay of the waiting changes began, zero for none
-	delayed time.Duration // the length of that delay
-	ownThen [2]crdt.Dot // the store's own last changes at the last scan
-	cut     *cut
+	store     *Store
+	merged    bool // see [Store.TailToMerge]
+	wake      chan struct{}
+	have      crdt.Vector   // the peer's version vector once it has applied all returned frames
+	sent      crdt.Vector   // the last Frame.Vector
+	next      int64         // the history before this revision has been handled
+	pending   time.Time     // when the delay of the waiting changes began, zero for none
+	delayed   time.Duration // the length of that delay
+	ownAtScan [2]crdt.Dot   // the store's own last changes at the last scan
+	snapshot  *tailSnapshot
 
 	mu      sync.Mutex
 	acked   crdt.Vector // acknowledged by the peer and not yet merged into have
-	waiting bool // delayed changes wait for an acknowledgement
+	waiting bool        // delayed changes wait for an acknowledgement
 }
 
 // Tail returns a stream of the changes that the version vector have does not cover. It starts with
@@ -95,9 +95,9 @@ func (t *Tail) Close() {
 	h.mu.Lock()
 	delete(h.tails, t)
 	h.mu.Unlock()
-	if t.cut != nil {
-		t.cut.release()
-		t.cut = nil
+	if t.snapshot != nil {
+		t.snapshot.release()
+		t.snapshot = nil
 	}
 }
 
@@ -131,7 +131,7 @@ func (t *Tail) Next(ctx context.Context) (Frame, error) {
 		if err != nil || f.Vector != nil || f.Cut {
 			return f, err
 		}
-		if delay > 0 && !t.await() {
+		if delay > 0 && !t.awaitAck() {
 			continue
 		}
 		if err := t.wait(ctx, delay); err != nil {
@@ -142,7 +142,7 @@ func (t *Tail) Next(ctx context.Context) (Frame, error) {
 
 // awaitAck records that delayed changes wait for an acknowledgement. It returns false if one has
 // already arrived.
-func (t *Tail) await() bool {
+func (t *Tail) awaitAck() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.waiting = t.acked == nil
@@ -153,13 +153,13 @@ func (t *Tail) await() bool {
 func (t *Tail) poll() (Frame, time.Duration, error) {
 	t.takeAcked()
 	v := t.store.view.Load()
-	if t.cut == nil {
+	if t.snapshot == nil {
 		if err := t.sync(v); err != nil {
 			return Frame{}, 0, err
 		}
 	}
-	if t.cut == nil {
-		f, delay, err := t.window(v)
+	if t.snapshot == nil {
+		f, delay, err := t.nextOfHistory(v)
 		switch {
 		case err == nil:
 			return f, delay, nil
@@ -167,11 +167,11 @@ func (t *Tail) poll() (Frame, time.Duration, error) {
 			return Frame{}, 0, fmt.Errorf("tail: %w", err)
 		}
 		// The history was compacted during the read.
-		if err := t.beginCut(); err != nil {
+		if err := t.beginSnapshot(); err != nil {
 			return Frame{}, 0, err
 		}
 	}
-	f, err := t.nextOfCut()
+	f, err := t.nextOfSnapshot()
 	return f, 0, err
 }
 
@@ -212,17 +212,17 @@ func (t *Tail) sync(v *view) error {
 	switch {
 	case t.next > 0 && t.next >= v.floor:
 		return nil
-	case t.have.Includes(v.past):
-		t.sent.Join(v.past)
+	case t.have.Includes(v.compacted):
+		t.sent.Join(v.compacted)
 		t.next = max(t.next, 1)
 		return nil
 	}
-	return t.beginCut()
+	return t.beginSnapshot()
 }
 
 // missedDeletes reports whether the peer lacks deletes that v has forgotten, and needs them.
-func (t *Tail) misses(v *view) bool {
-	return !t.merged && len(lasting(t.have)) > 0 && !t.have.Includes(v.forgotten)
+func (t *Tail) missedDeletes(v *view) bool {
+	return !t.merged && len(durableOrigins(t.have)) > 0 && !t.have.Includes(v.forgotten)
 }
 
 // lacks reports whether the peer may lack a change that v contains.
@@ -236,11 +236,11 @@ func (t *Tail) includes(r *crdt.Record) bool {
 
 // nextOfHistory returns the next frame of the retained history. If none is ready, it returns a
 // frame without a vector and the remaining delay.
-func (t *Tail) window(v *view) (Frame, time.Duration, error) {
+func (t *Tail) nextOfHistory(v *view) (Frame, time.Duration, error) {
 	// Every new change wakes the tail while changes are delayed. Only a local change needs another
 	// scan before the peer acknowledges. Other members' changes wait for the rest of the delay.
-	now, own := t.store.cfg.Now(), [2]crdt.Dot{v.claims.own, v.claims.memory}
-	if left := t.delayed - now.Sub(t.pending); !t.pending.IsZero() && own == t.ownThen && left > 0 {
+	now, own := t.store.cfg.Now(), [2]crdt.Dot{v.included.own, v.included.memory}
+	if left := t.delayed - now.Sub(t.pending); !t.pending.IsZero() && own == t.ownAtScan && left > 0 {
 		return Frame{}, left, nil
 	}
 	p := t.scan(v)
@@ -248,7 +248,7 @@ func (t *Tail) window(v *view) (Frame, time.Duration, error) {
 		if t.pending.IsZero() {
 			t.pending = now
 		}
-		t.delayed, t.ownThen = p.delay, own
+		t.delayed, t.ownAtScan = p.delay, own
 		if left := p.delay - now.Sub(t.pending); left > 0 {
 			return Frame{}, left, nil
 		}
@@ -268,9 +268,9 @@ func (t *Tail) window(v *view) (Frame, time.Duration, error) {
 		}
 	}
 	if p.rev == v.rev {
-		t.sent = v.claims.vector()
+		t.sent = v.included.vector()
 	} else {
-		t.sent.Join(p.news)
+		t.sent.Join(p.added)
 	}
 	t.next = p.rev + 1
 	if len(f.Records) > 0 || !t.have.Includes(t.sent) {
@@ -281,16 +281,16 @@ func (t *Tail) window(v *view) (Frame, time.Duration, error) {
 }
 
 // historyChunk is the next part of the history to send to a peer.
-type piece struct {
+type historyChunk struct {
 	versions []*version
-	rev      int64 // the chunk ends at this revision
-	news     crdt.Vector // its additions to the vector, if it ends before the view does
+	rev      int64         // the chunk ends at this revision
+	added    crdt.Vector   // its additions to the vector, if it ends before the view does
 	delay    time.Duration // how long the chunk may be delayed
 }
 
 // scan finds the changes that the peer lacks, up to the limits of a frame.
-func (t *Tail) scan(v *view) piece {
-	p := piece{rev: v.rev, news: crdt.Vector{}}
+func (t *Tail) scan(v *view) historyChunk {
+	p := historyChunk{rev: v.rev, added: crdt.Vector{}}
 	if t.next <= 1 {
 		p.versions = v.orphans()
 	}
@@ -300,16 +300,16 @@ func (t *Tail) scan(v *view) piece {
 			p.rev = e.rev
 			continue
 		}
-		own := e.dot.Origin == v.claims.own.Origin || e.dot.Origin == v.claims.memory.Origin
+		own := e.dot.Origin == v.included.own.Origin || e.dot.Origin == v.included.memory.Origin
 		if !e.joined && t.have.Covers(e.dot) {
 			p.rev = e.rev
 			if own {
-				p.news.Note(e.dot)
+				p.added.Note(e.dot)
 			}
 			continue
 		}
 		it, i := v.find(e)
-		if i < 0 || it.between(i) {
+		if i < 0 || it.isSyntheticDelete(i) {
 			p.rev = e.rev
 			continue // compacted, so the peer has it; or not a real change
 		}
@@ -318,7 +318,7 @@ func (t *Tail) scan(v *view) piece {
 		}
 		p.rev = e.rev
 		if own {
-			p.news.Note(e.dot)
+			p.added.Note(e.dot)
 		}
 		ver := &it.versions[i]
 		delay := time.Duration(0)
@@ -337,13 +337,13 @@ func (t *Tail) scan(v *view) piece {
 	if p.rev == v.rev {
 		return p // the caller uses the view's version vector
 	}
-	first := sort.Search(len(v.marks), func(i int) bool { return v.marks[i].rev >= t.next })
-	for _, m := range v.marks[first:] {
+	first := sort.Search(len(v.advances), func(i int) bool { return v.advances[i].rev >= t.next })
+	for _, m := range v.advances[first:] {
 		if m.rev > p.rev {
 			break
 		}
-		for _, d := range m.news {
-			p.news.Note(d)
+		for _, d := range m.dots {
+			p.added.Note(d)
 		}
 	}
 	return p

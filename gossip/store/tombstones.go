@@ -20,11 +20,11 @@ const eventTombstoneKeep = 10 * time.Minute
 // queue. Two kinds wait separately: uncovered holds tombstones of changes that the version vector
 // does not cover yet, and forAbsent holds those that an absent member may need.
 type tombstones struct {
-	durable, memory, events, recovered, unfinished, awaited []tombstone
+	durable, memory, events, recovered, uncovered, forAbsent []tombstone
 
-	stable *crdt.Vector // the value when forAbsent was last requeued
-	away   Away
-	known  crdt.Stamp // absent members do not know objects created after this time
+	stable     *crdt.Vector // the value when forAbsent was last requeued
+	away       Away
+	knownUntil crdt.Stamp // absent members do not know objects created after this time
 }
 
 type tombstone struct {
@@ -44,24 +44,24 @@ func (g *tombstones) add(it tombstone, cls class) {
 }
 
 // requeueUncovered queues the uncovered tombstones for another check.
-func (g *tombstones) finish() {
-	g.durable = append(g.durable, g.unfinished...)
-	g.unfinished = nil
+func (g *tombstones) requeueUncovered() {
+	g.durable = append(g.durable, g.uncovered...)
+	g.uncovered = nil
 	g.sort()
 }
 
 // requeueForAbsent queues the tombstones kept for absent members for another check if stable or
 // away has changed. newest is the timestamp of the newest change.
-func (g *tombstones) awake(stable *crdt.Vector, away Away, newest crdt.Stamp) {
+func (g *tombstones) requeueForAbsent(stable *crdt.Vector, away Away, newest crdt.Stamp) {
 	if stable == g.stable && away == g.away {
 		return
 	}
 	if away != g.away {
-		g.known = newest
+		g.knownUntil = newest
 	}
 	g.stable, g.away = stable, away
-	if len(g.awaited) > 0 {
-		g.durable, g.awaited = append(g.durable, g.awaited...), nil
+	if len(g.forAbsent) > 0 {
+		g.durable, g.forAbsent = append(g.durable, g.forAbsent...), nil
 		g.sort()
 	}
 }
@@ -88,8 +88,8 @@ type Away int32
 // object would come back with them.
 const (
 	JustAway   Away = iota // some are absent and may still learn of new objects
-	LongAway // some are absent and will not learn of new objects
-	NobodyAway // all members are up to date, or about to be
+	LongAway               // some are absent and will not learn of new objects
+	NobodyAway             // all members are up to date, or about to be
 )
 
 // SetAway says whether members are absent. Until it is called, the store assumes [JustAway] and
@@ -101,28 +101,28 @@ func (s *Store) SetAway(a Away) {
 }
 
 // purgeBatch is the number of tombstones checked per queue in one call.
-const forgetBatch = 2048
+const purgeBatch = 2048
 
 // purgeTombstones removes a limited number of tombstones that nobody needs.
-func (c *committer) forget() {
+func (c *committer) purgeTombstones() {
 	now := c.store.cfg.Now()
 	if checkClock(now) != nil {
 		return // their age is unknown
 	}
 	n := c.head.items.Len()
 	g, keep := &c.tombstones, c.store.cfg.TombstoneKeep
-	g.awake(c.store.stable.Load(), Away(c.store.away.Load()), c.clock.High)
-	g.durable = c.forgetOf(g.durable, now.Add(-keep))
-	g.memory = c.forgetOf(g.memory, now.Add(-keep))
-	g.recovered = c.forgetOf(g.recovered, now.Add(-keep))
-	g.events = c.forgetOf(g.events, now.Add(-eventTombstoneKeep))
+	g.requeueForAbsent(c.store.stable.Load(), Away(c.store.away.Load()), c.clock.High)
+	g.durable = c.purgeQueue(g.durable, now.Add(-keep))
+	g.memory = c.purgeQueue(g.memory, now.Add(-keep))
+	g.recovered = c.purgeQueue(g.recovered, now.Add(-keep))
+	g.events = c.purgeQueue(g.events, now.Add(-eventTombstoneKeep))
 	c.stale = c.stale || c.head.items.Len() < n
 }
 
 // purgeQueue removes tombstones from the front of the queue if all peers have them or they are from
 // before old. It returns the rest of the queue.
-func (c *committer) forgetOf(queue []tombstone, old time.Time) []tombstone {
-	trimmed := min(c.store.pins.past(), c.head.floor)
+func (c *committer) purgeQueue(queue []tombstone, old time.Time) []tombstone {
+	trimmed := min(c.store.pins.trimmedTo(), c.head.floor)
 	if history := c.head.history; len(history) > 0 {
 		// The history is trimmed in steps. A peer that continues from it must still find the
 		// delete.
@@ -132,29 +132,29 @@ func (c *committer) forgetOf(queue []tombstone, old time.Time) []tombstone {
 	var garbage []version
 	var keys [][]byte
 	noted := false
-	for range forgetBatch {
+	for range purgeBatch {
 		if len(queue) == 0 || queue[0].rev >= trimmed {
 			break
 		}
 		it, ok := c.head.items.Get(&item{key: queue[0].key})
 		if ok && it.newest().rev == queue[0].rev {
 			v := it.newest()
-			seen, free := c.seen(it.key, v)
+			seen, free := c.tombstoneVector(it.key, v)
 			if !free && crdt.Revision(v.rev).Time().After(old) {
 				break
 			}
 			durable := classOf(it.key).durable
-			awaited, unheard := c.awaited(v, durable && !free)
+			needed, unknown := c.neededByAbsent(v, durable && !free)
 			switch {
-			case awaited:
-				c.tombstones.awaited = append(c.tombstones.awaited, queue[0])
+			case needed:
+				c.tombstones.forAbsent = append(c.tombstones.forAbsent, queue[0])
 				queue = queue[1:]
 				continue
-			case durable && c.unfinished(it.key, v, seen):
-				c.tombstones.unfinished = append(c.tombstones.unfinished, queue[0])
+			case durable && c.isUncovered(it.key, v, seen):
+				c.tombstones.uncovered = append(c.tombstones.uncovered, queue[0])
 				queue = queue[1:]
 				continue
-			case durable && !unheard:
+			case durable && !unknown:
 				if !noted {
 					forgotten, noted = forgotten.Clone(), true
 				}
@@ -177,21 +177,21 @@ func (c *committer) forgetOf(queue []tombstone, old time.Time) []tombstone {
 // neededByAbsent reports whether an absent member may know the deleted object (needed), or whether
 // the absent members cannot know it (unknown). Both are false if nobody is absent or lacked is
 // false.
-func (c *committer) awaited(v *version, lacked bool) (awaited, unheard bool) {
+func (c *committer) neededByAbsent(v *version, lacked bool) (needed, unknown bool) {
 	g := &c.tombstones
 	if g.away == NobodyAway || !lacked {
 		return false, false
 	}
-	known := g.away == JustAway || v.again || v.born <= g.known
+	known := g.away == JustAway || v.recreated || v.createdAt <= g.knownUntil
 	return known, !known
 }
 
 // tombstoneVector returns the changes that a peer must have to know the tombstone, and reports
 // whether all peers have them.
-func (c *committer) seen(key []byte, v *version) (crdt.Vector, bool) {
+func (c *committer) tombstoneVector(key []byte, v *version) (crdt.Vector, bool) {
 	seen := crdt.Vector{v.dot.Origin: v.dot.Seq}
 	if v.joined {
-		seen = c.held(key, v).Seen()
+		seen = c.storedRecord(key, v).Seen()
 	}
 	stable := c.store.stable.Load()
 	return seen, stable != nil && stable.Includes(seen)
@@ -201,7 +201,7 @@ func (c *committer) seen(key []byte, v *version) (crdt.Vector, bool) {
 // If their origin was lost in the middle of a frame, no vector will ever cover them. Recording them
 // as forgotten would make all members reject each other. Recording none or only some would let an
 // absent replica bring the deleted object back. seen is the result of tombstoneVector.
-func (c *committer) unfinished(key []byte, v *version, seen crdt.Vector) bool {
-	cl := &c.head.claims
-	return !cl.includes(seen) || len(c.head.beyond) > 0 && !cl.includes(lasting(c.held(key, v).Seen()))
+func (c *committer) isUncovered(key []byte, v *version, seen crdt.Vector) bool {
+	vv := &c.head.included
+	return !vv.includes(seen) || len(c.head.beyond) > 0 && !vv.includes(durableOrigins(c.storedRecord(key, v).Seen()))
 }

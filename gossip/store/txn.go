@@ -149,9 +149,9 @@ func (t *Txn) branch(ok bool) []Op {
 }
 
 // compare reports whether all conditions are true.
-func (s *Store) compare(v *view, guards []Compare) (bool, error) {
-	for i := range guards {
-		g := &guards[i]
+func (s *Store) compare(v *view, conditions []Compare) (bool, error) {
+	for i := range conditions {
+		g := &conditions[i]
 		found, holds := false, true
 		var failed error
 		v.scan(g.Key, g.End, v.rev, func(_ *item, ver *version) bool {
@@ -268,7 +268,7 @@ func (c *committer) checkBranch(ops []Op) ([]Op, error) {
 				ops, copied = append([]Op(nil), ops...), true
 				op = &ops[i]
 			}
-			if err := c.keepPresent(op); err != nil {
+			if err := c.fillIgnored(op); err != nil {
 				return nil, err
 			}
 		}
@@ -295,7 +295,7 @@ func (c *committer) checkSpace(puts, deletes bool) error {
 }
 
 // fillIgnored fills in the current value or lease for IgnoreValue and IgnoreLease.
-func (c *committer) keepPresent(op *Op) error {
+func (c *committer) fillIgnored(op *Op) error {
 	alive, _ := c.head.get(op.Key)
 	if alive == nil {
 		return ErrKeyNotFound
@@ -326,8 +326,8 @@ func (c *committer) apply(b *batch, op *Op, p *prepared, res *OpResult) error {
 		if op.PrevKV && alive != nil {
 			res.Prev, err = c.prev(op.Key, alive)
 		}
-		held, change := c.describe(op, last, p)
-		c.put(b, op, last, held, change)
+		stored, change := c.describe(op, last, p)
+		c.put(b, op, last, stored, change)
 		return err
 	case OpDelete:
 		return c.applyDelete(b, op, p, res)
@@ -352,11 +352,11 @@ func (c *committer) applyDelete(b *batch, op *Op, p *prepared, res *OpResult) er
 			res.Prev = append(res.Prev, prev...)
 			err = errors.Join(err, readErr)
 		}
-		var held *crdt.Record
-		if p.fits(f.ver) {
-			held = p.held
+		var stored *crdt.Record
+		if p.validFor(f.ver) {
+			stored = p.stored
 		}
-		c.delete(b, f.key, f.ver, held)
+		c.delete(b, f.key, f.ver, stored)
 		res.Deleted++
 	}
 	return err

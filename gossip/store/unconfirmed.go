@@ -36,7 +36,7 @@ func (s *Store) Confirmed() Confirmed {
 }
 
 // add makes the batch visible as soon as it is confirmed.
-func (u *unconfirmed) pass(b *batch) {
+func (u *unconfirmed) add(b *batch) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.waiting = append(u.waiting, b)
@@ -74,7 +74,7 @@ func (u *unconfirmed) showLocked() {
 		u.waiting = u.waiting[1:]
 		for _, r := range b.reqs {
 			switch {
-			case !r.hold || u.term.IsZero():
+			case !r.needsPeer || u.term.IsZero():
 			case u.confirmed == math.MaxInt64:
 				u.counts.Alone++
 			default:

@@ -17,7 +17,7 @@ import (
 var errMissing = errors.New("revision is not in the log")
 
 // recordInMemory returns v's record if it is in memory, or nil.
-func (s *Store) held(v *version) *crdt.Record {
+func (s *Store) recordInMemory(v *version) *crdt.Record {
 	if v.rec != nil {
 		return v.rec
 	}
@@ -26,11 +26,11 @@ func (s *Store) held(v *version) *crdt.Record {
 
 // record returns v's record. It fails with errMissing if the record has been compacted.
 func (s *Store) record(v *version) (*crdt.Record, error) {
-	if r := s.held(v); r != nil {
+	if r := s.recordInMemory(v); r != nil {
 		return r, nil
 	}
-	s.gate.RLock()
-	defer s.gate.RUnlock()
+	s.dbMu.RLock()
+	defer s.dbMu.RUnlock()
 	if s.closed {
 		return nil, ErrClosed
 	}
@@ -54,7 +54,7 @@ func damagedRevision(rev int64, err error) error {
 
 // value returns v's value.
 func (s *Store) value(v *version) ([]byte, error) {
-	if r := s.held(v); r != nil {
+	if r := s.recordInMemory(v); r != nil {
 		return r.Value, nil
 	}
 	if value, ok := s.cached.get(v.rev); ok {
@@ -116,8 +116,8 @@ const scanFrom = 4
 
 // readValues reads the values of the listed entries of kvs from the log.
 func (s *Store) readValues(kvs []KeyValue, absent []int) (err error) {
-	s.gate.RLock()
-	defer s.gate.RUnlock()
+	s.dbMu.RLock()
+	defer s.dbMu.RUnlock()
 	if s.closed {
 		return ErrClosed
 	}
@@ -206,7 +206,7 @@ func (s *Store) records(versions []*version) ([]*crdt.Record, error) {
 	all := make([]*crdt.Record, len(versions))
 	var absent []int
 	for i, v := range versions {
-		if all[i] = s.held(v); all[i] == nil {
+		if all[i] = s.recordInMemory(v); all[i] == nil {
 			absent = append(absent, i)
 		}
 	}
@@ -214,8 +214,8 @@ func (s *Store) records(versions []*version) ([]*crdt.Record, error) {
 		return all, nil
 	}
 	slices.SortFunc(absent, func(a, b int) int { return cmp.Compare(versions[a].rev, versions[b].rev) })
-	s.gate.RLock()
-	defer s.gate.RUnlock()
+	s.dbMu.RLock()
+	defer s.dbMu.RUnlock()
 	if s.closed {
 		return nil, ErrClosed
 	}

@@ -24,15 +24,15 @@ type view struct {
 	history []entry // changes at or after the floor, in order of revision
 	rev     int64   // the newest revision
 	floor   int64   // reads before it are refused
-	boot    int64 // memory-only keys have no history before this revision
+	boot    int64   // memory-only keys have no history before this revision
 
-	claims        claims // the changes that this view includes
-	marks         []mark // where in the history peers' entries were added to it
-	past          crdt.Vector // covers the changes that left the retained history; immutable
-	forgotten     crdt.Vector // covers the deletes whose tombstones are gone; immutable
-	beyond        crdt.Vector // changes that are present but not covered by included; immutable
+	included      versionVector   // the changes that this view includes
+	advances      []vectorAdvance // where in the history peers' entries were added to it
+	compacted     crdt.Vector     // covers the changes that left the retained history; immutable
+	forgotten     crdt.Vector     // covers the deletes whose tombstones are gone; immutable
+	beyond        crdt.Vector     // changes that are present but not covered by included; immutable
 	digest        Digest
-	shared        shared
+	shared        sharedPosition
 	lastForgotten int64 // newest revision of a delete whose tombstone is gone
 }
 

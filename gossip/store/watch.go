@@ -69,7 +69,7 @@ func newHub() *hub {
 }
 
 // hasPeers reports whether a tail or a feed is open.
-func (h *hub) tailed() bool {
+func (h *hub) hasPeers() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return len(h.tails)+len(h.feeds) > 0
@@ -317,7 +317,7 @@ func (w *Watcher) catchUp() error {
 		if err := v.checkWatch(w.key, w.end, w.next); err != nil {
 			return err
 		}
-		events, upTo, err := w.store.past(v, w, w.next)
+		events, upTo, err := w.store.readHistory(v, w, w.next)
 		if err != nil {
 			return err
 		}
@@ -339,21 +339,21 @@ func (w *Watcher) catchUp() error {
 }
 
 // maxHistoryScan limits the history entries that one readHistory call examines.
-const pastScan = 20_000
+const maxHistoryScan = 20_000
 
 // readHistory reads the history from a revision on, up to the limits of one batch. events contains
 // all changes of the range up to upTo.
-func (s *Store) past(v *view, w *Watcher, from int64) (events []Event, upTo int64, err error) {
+func (s *Store) readHistory(v *view, w *Watcher, from int64) (events []Event, upTo int64, err error) {
 	size := 0
 	for i, e := range v.since(from) {
-		if len(events) >= s.cfg.WatchEvents || size >= s.cfg.WatchBytes || i >= pastScan {
+		if len(events) >= s.cfg.WatchEvents || size >= s.cfg.WatchBytes || i >= maxHistoryScan {
 			return events, upTo, nil
 		}
 		upTo = e.rev
 		if !inRange(e.key, w.key, w.end) {
 			continue
 		}
-		ev, ok, err := s.pastEvent(v, e)
+		ev, ok, err := s.historyEvent(v, e)
 		if err == nil && !ok {
 			continue
 		}
@@ -370,7 +370,7 @@ func (s *Store) past(v *view, w *Watcher, from int64) (events []Event, upTo int6
 }
 
 // historyEvent returns the event for a history entry, or false if watchers do not see it.
-func (s *Store) pastEvent(v *view, e entry) (Event, bool, error) {
+func (s *Store) historyEvent(v *view, e entry) (Event, bool, error) {
 	it, i := v.find(e)
 	if i < 0 {
 		return Event{}, false, errMissing

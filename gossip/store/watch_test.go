@@ -174,7 +174,7 @@ func logEntries(t *testing.T, s *Store) int {
 }
 
 // TestStreamKeepsItsView: compaction and writes do not affect a running read.
-func TestStreamHoldsItsView(t *testing.T) {
+func TestStreamKeepsItsView(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
 	cfg.RecentBytes = 1

@@ -145,7 +145,7 @@ func (v *server) settle(ctx context.Context) (leader *process, followers []*proc
 		leader, followers = nil, nil
 		same := true
 		for _, p := range v.members {
-			now, err := p.standing()
+			now, err := p.termStatus()
 			if err != nil {
 				return nil, nil, err
 			}

@@ -62,7 +62,7 @@ func (m member) serveFloor(ctx context.Context) (err error) {
 	pb.RegisterKVServer(server, f)
 	pb.RegisterWatchServer(server, f)
 	defer context.AfterFunc(ctx, server.Stop)()
-	m.ready(func() standing { return standing{leads: true} })
+	m.ready(func() termStatus { return termStatus{leads: true} })
 	return server.Serve(listener)
 }
 

@@ -20,7 +20,7 @@ import (
 const (
 	writePrefix = "/registry/pods/bench/"
 	listPrefix  = "/registry/configmaps/bench/"
-	keysEach    = 16 // keys that each writing client cycles through
+	keysEach    = 16  // keys that each writing client cycles through
 	page        = 500 // objects per page, as in kubectl
 )
 

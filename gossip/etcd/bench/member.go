@@ -38,20 +38,20 @@ type member struct {
 	profile string
 	peers   []netip.AddrPort // of all members, including this one
 
-	standing *atomic.Pointer[func() standing] // in the child, once it is ready
+	termStatus *atomic.Pointer[func() termStatus] // in the child, once it is ready
 }
 
 // termStatus is a member's current term, and whether it is the leader.
-type standing struct {
+type termStatus struct {
 	term  string
 	leads bool
 }
 
-func (s standing) String() string { return fmt.Sprint(s.term, " ", s.leads) }
+func (s termStatus) String() string { return fmt.Sprint(s.term, " ", s.leads) }
 
 // ready tells the parent that the member serves.
-func (m member) ready(now func() standing) {
-	m.standing.Store(&now)
+func (m member) ready(now func() termStatus) {
+	m.termStatus.Store(&now)
 	fmt.Println("ready")
 }
 
@@ -63,11 +63,11 @@ func memberName(number int) string { return fmt.Sprintf("m%d", number) }
 func (m member) serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	m.standing = new(atomic.Pointer[func() standing])
+	m.termStatus = new(atomic.Pointer[func() termStatus])
 	go func() {
 		defer cancel()
 		for in := bufio.NewScanner(os.Stdin); in.Scan(); {
-			fmt.Println((*m.standing.Load())())
+			fmt.Println((*m.termStatus.Load())())
 		}
 	}()
 	if m.profile != "" {
@@ -135,9 +135,9 @@ func (m member) serveMoot(ctx context.Context) error {
 			return nil
 		}
 		if agent == nil || connected(ctx, agent, len(m.peers)) && s.Fresh(ctx) == nil {
-			m.ready(func() standing {
+			m.ready(func() termStatus {
 				term := s.Position().Terms.Last()
-				return standing{term.String(), term.Leader == cfg.Node}
+				return termStatus{term.String(), term.Leader == cfg.Node}
 			})
 		}
 		return nil
@@ -242,8 +242,8 @@ func (m member) serveEtcd(ctx context.Context) error {
 	defer server.Close()
 	select {
 	case <-server.Server.ReadyNotify():
-		m.ready(func() standing {
-			return standing{strconv.FormatUint(server.Server.Term(), 10), server.Server.Leader() == server.Server.MemberID()}
+		m.ready(func() termStatus {
+			return termStatus{strconv.FormatUint(server.Server.Term(), 10), server.Server.Leader() == server.Server.MemberID()}
 		})
 	case <-ctx.Done():
 		return nil

@@ -143,7 +143,7 @@ func (v *server) loaded(ctx context.Context) (string, error) {
 }
 
 // termStatus queries a ready member.
-func (p *process) standing() (now standing, err error) {
+func (p *process) termStatus() (now termStatus, err error) {
 	if _, err := fmt.Fprintln(p.stdin); err != nil {
 		return now, fmt.Errorf("ask member %d of %s: %w", p.number, p.side, err)
 	}

@@ -18,9 +18,9 @@ const TablePrefix = "BULK-"
 type FS struct {
 	vfs.FS
 
-	mu      sync.Mutex
-	trusted bool
-	kept    []string
+	mu       sync.Mutex
+	trusted  bool
+	deferred []string
 }
 
 // Unwrap returns the underlying file system, for vfs.Root.
@@ -33,7 +33,7 @@ func (f *FS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	if err != nil || !strings.HasSuffix(base, ".sst") && !strings.HasPrefix(base, TablePrefix) {
 		return file, err
 	}
-	return &pieceFile{File: file, piece: make([]byte, 0, pieceBytes)}, nil
+	return &bufferedFile{File: file, buf: make([]byte, 0, bufferBytes)}, nil
 }
 
 // Remove removes a file, or defers that until [FS.Trust].
@@ -41,9 +41,9 @@ func (f *FS) Remove(name string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	base := f.PathBase(name)
-	holds := strings.HasSuffix(base, ".sst") || strings.HasSuffix(base, ".log") || strings.HasPrefix(base, "MANIFEST-")
-	if holds && !f.trusted {
-		f.kept = append(f.kept, name)
+	hasData := strings.HasSuffix(base, ".sst") || strings.HasSuffix(base, ".log") || strings.HasPrefix(base, "MANIFEST-")
+	if hasData && !f.trusted {
+		f.deferred = append(f.deferred, name)
 		return nil
 	}
 	return f.FS.Remove(name)
@@ -55,11 +55,11 @@ func (f *FS) Trust() error {
 	defer f.mu.Unlock()
 	f.trusted = true
 	var err error
-	for _, name := range f.kept {
+	for _, name := range f.deferred {
 		if e := f.FS.Remove(name); e != nil && !errors.Is(e, os.ErrNotExist) {
 			err = errors.Join(err, fmt.Errorf("remove obsolete file: %w", e))
 		}
 	}
-	f.kept = nil
+	f.deferred = nil
 	return err
 }

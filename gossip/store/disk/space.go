@@ -24,9 +24,9 @@ type Space struct {
 	Ballast int64
 	Log     *slog.Logger
 
-	mu      sync.Mutex
-	refused bool // the last check failed
-	spent   bool // the ballast file is missing
+	mu        sync.Mutex
+	refused   bool // the last check failed
+	noBallast bool // the ballast file is missing
 }
 
 // errNoUsage: the file system cannot tell how much is free.
@@ -49,7 +49,7 @@ func (s *Space) Check() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	need := s.Min
-	if s.spent {
+	if s.noBallast {
 		need += s.Ballast
 	}
 	if free < need {
@@ -63,11 +63,11 @@ func (s *Space) Check() error {
 		s.Log.Info("disk has free space again, accepting writes", "dir", s.Dir, "free", free)
 	}
 	s.refused = false
-	if s.spent {
-		if err := s.layBallast(); err != nil {
+	if s.noBallast {
+		if err := s.createBallast(); err != nil {
 			return fmt.Errorf("%w: %w", err, ErrNoSpace)
 		}
-		s.spent = false
+		s.noBallast = false
 	}
 	return nil
 }
@@ -125,12 +125,12 @@ func (s *Space) Prepare() {
 	if err != nil {
 		return
 	}
-	s.spent = free < s.Min+s.Ballast || s.layBallast() != nil
+	s.noBallast = free < s.Min+s.Ballast || s.createBallast() != nil
 }
 
 // createBallast creates the ballast file. It preallocates the blocks, or writes zeros if the file
 // system cannot do that; a sparse file would reserve nothing.
-func (s *Space) layBallast() error {
+func (s *Space) createBallast() error {
 	f, err := s.FS.Create(s.ballastPath(), vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return fmt.Errorf("create ballast: %w", err)
@@ -154,10 +154,10 @@ func (s *Space) layBallast() error {
 func (s *Space) Release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.spent {
+	if s.noBallast {
 		return
 	}
-	s.spent = true
+	s.noBallast = true
 	if err := s.FS.Remove(s.ballastPath()); err != nil {
 		s.Log.Warn("cannot remove ballast file", "err", err)
 		return
