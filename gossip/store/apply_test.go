@@ -163,9 +163,9 @@ func TestApplyIsAtomic(t *testing.T) {
 		if err != nil || res.Count != 0 && res.Count != n {
 			t.Fatalf("%d keys, %v", res.Count, err)
 		}
-		claimed := a.s.Vector()[peerOrigin]
-		if claimed != 0 && claimed != n {
-			t.Fatalf("%d changes claimed", claimed)
+		included := a.s.Vector()[peerOrigin]
+		if included != 0 && included != n {
+			t.Fatalf("%d changes are included", included)
 		}
 	}
 }

@@ -76,7 +76,7 @@ func TestBulkIsIngested(t *testing.T) {
 		tableBytes += l.TableBytesIngested
 	}
 	if tables < uint64(len(frames))-1 || m.WAL.BytesWritten > 1<<20 {
-		t.Errorf("%d tables of %d bytes taken in for %d frames, %d bytes went to the journal", tables, tableBytes, len(frames), m.WAL.BytesWritten)
+		t.Errorf("%d tables of %d bytes ingested for %d frames, %d bytes went to the write-ahead log", tables, tableBytes, len(frames), m.WAL.BytesWritten)
 	}
 	digest, vector, rev := s.Digest(), s.Vector(), s.Revision()
 	stop()
@@ -174,7 +174,7 @@ func checkBulkCrashed(t *testing.T, i int, cfg Config, fs *vfs.MemFS, frames []F
 		want += int64(len(f.Records))
 	}
 	if s.Vector().Includes(last.Vector) && s.Digest().Keys < want {
-		t.Errorf("crash %d: all is claimed and %d keys are there", i, s.Digest().Keys)
+		t.Errorf("crash %d: the vector covers everything and %d keys are there", i, s.Digest().Keys)
 	}
 	for _, f := range frames {
 		if err := s.Apply(t.Context(), copies(f.Records), f.Vector); err != nil {

@@ -77,9 +77,9 @@ func TestDamage(t *testing.T) {
 			clear(b[at:min(at+4096, len(b))])
 			return b
 		},
-		"cut":   func(b []byte) []byte { return b[:rng.IntN(len(b))] },
-		"empty": func([]byte) []byte { return []byte{} },
-		"gone":  func([]byte) []byte { return nil },
+		"truncate": func(b []byte) []byte { return b[:rng.IntN(len(b))] },
+		"empty":    func([]byte) []byte { return []byte{} },
+		"gone":     func([]byte) []byte { return nil },
 	}
 	for _, file := range storeFiles(t, cfg.Dir) {
 		for kind, spoil := range kinds {

@@ -27,7 +27,7 @@ func encodeSummary(t logSummary) []byte {
 
 func decodeSummary(b []byte) (logSummary, error) {
 	if len(b) != 16 {
-		return logSummary{}, fmt.Errorf("decode tally: %d bytes, want 16", len(b))
+		return logSummary{}, fmt.Errorf("decode log summary: %d bytes, want 16", len(b))
 	}
 	return logSummary{
 		rev:     int64(binary.BigEndian.Uint64(b)),

@@ -37,7 +37,7 @@ func TestStashIsMergedBack(t *testing.T) {
 	}
 	for range 2 {
 		s, stop := start(t, cfg)
-		eventually(t, "what was set aside", func() bool { return countKeys(t, s, "/registry/x/") == 4 })
+		eventually(t, "the stashed changes", func() bool { return countKeys(t, s, "/registry/x/") == 4 })
 		if v := s.Vector(); v[alone] != 4 || v[other] != 0 {
 			t.Errorf("it includes %v, and not more than what is there", v)
 		}

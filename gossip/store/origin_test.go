@@ -23,7 +23,7 @@ func TestOrigin(t *testing.T) {
 	stop()
 	s, stop = start(t, cfg)
 	if s.Origin() != first {
-		t.Error("a restart begins a new incarnation")
+		t.Error("a restart begins a new origin")
 	}
 	stop()
 
@@ -31,14 +31,14 @@ func TestOrigin(t *testing.T) {
 	copied.Dir = copyDir(t, cfg.Dir)
 	s, stop = start(t, copied)
 	if s.Origin() == first {
-		t.Error("a copy goes on as the same incarnation")
+		t.Error("a copy keeps the same origin")
 	}
 	if v := s.Vector(); !v.Includes(vector) {
-		t.Errorf("a copy claims %v, want %v", v, vector)
+		t.Errorf("a copy includes %v, want %v", v, vector)
 	}
 	put(t, s, "/registry/x", "2")
 	if v := s.Vector(); v[first] != vector[first] || v[s.Origin()] <= vector[first] {
-		t.Errorf("a copy that wrote claims %v", v)
+		t.Errorf("a copy that wrote includes %v", v)
 	}
 	stop()
 
@@ -48,14 +48,14 @@ func TestOrigin(t *testing.T) {
 	s, stop = start(t, cfg)
 	second := s.Origin()
 	if second == first {
-		t.Error("no new incarnation")
+		t.Error("no new origin")
 	}
 	stop()
 	given := cfg
 	given.Fingerprint = "another machine"
 	s, _ = start(t, given)
 	if s.Origin() == second {
-		t.Error("another fingerprint is the same incarnation")
+		t.Error("another fingerprint is the same origin")
 	}
 }
 
@@ -71,7 +71,7 @@ func TestRolledBack(t *testing.T) {
 	}
 	put(t, a.s, "/registry/z", "2")
 	if a.s.Origin() == own {
-		t.Fatal("the incarnation is the same")
+		t.Fatal("the origin is the same")
 	}
 	if got := get(t, a.s, "/registry/y", 0); got != "lost here" {
 		t.Errorf("what the peer had is %s", got)
@@ -102,7 +102,7 @@ func TestRestoredDisk(t *testing.T) {
 				putMany(t, a.s, "/registry/lost/", lost)
 				a.settle()
 				if a.s.Origin() != own {
-					t.Error("a new store, or the same boot, is in doubt")
+					t.Error("a new store, or the same boot, is taken for a restored disk")
 				}
 				a.stop()
 				a.fs = before
@@ -118,7 +118,7 @@ func TestRestoredDisk(t *testing.T) {
 				second := a.s.Origin()
 				a.reopen(true)
 				if got := a.s.Origin(); got != second {
-					t.Errorf("incarnation %s, want %s until it writes", got, second)
+					t.Errorf("origin %s, want %s until it writes", got, second)
 				}
 				if err := a.s.Trust(t.Context()); err != nil {
 					t.Fatal(err)
@@ -126,7 +126,7 @@ func TestRestoredDisk(t *testing.T) {
 				a.reopen(false)
 				put(t, a.s, "/registry/x/after", "x")
 				if got := a.s.Origin(); got != second {
-					t.Errorf("incarnation %s, though all were asked, want %s", got, second)
+					t.Errorf("origin %s, though all were asked, want %s", got, second)
 				}
 			})
 		}
@@ -146,7 +146,7 @@ func TestCopiedBackInPlace(t *testing.T) {
 	own := s.Origin()
 	put(t, s, "/registry/x/lost", "x")
 	if s.Origin() != own {
-		t.Error("a daemon that starts again is in doubt")
+		t.Error("a daemon that starts again is taken for a restored disk")
 	}
 	stop()
 	if err := os.RemoveAll(filepath.Join(cfg.Dir, "log")); err != nil {

@@ -149,7 +149,7 @@ func (r *replica) pull(from *replica) bool {
 		r.t.Fatalf("apply of %d's frame at %d: %v", from.id, r.id, err)
 	}
 	if f.Vector != nil && !r.s.Vector().Includes(f.Vector) {
-		r.t.Fatalf("replica %d claims %v after a frame up to %v", r.id, r.s.Vector(), f.Vector)
+		r.t.Fatalf("replica %d includes %v after a frame up to %v", r.id, r.s.Vector(), f.Vector)
 	}
 	return true
 }
@@ -266,7 +266,7 @@ func (r *replica) restart() {
 	}
 	r.open()
 	if now := r.s.Vector(); !now.Includes(before) || !before.Includes(now) {
-		r.t.Fatalf("replica %d claims %v after a restart, was %v", r.id, now, before)
+		r.t.Fatalf("replica %d includes %v after a restart, was %v", r.id, now, before)
 	}
 	if now := r.locks(); !reflect.DeepEqual(now, locks) {
 		r.t.Fatalf("replica %d has the leases %v after a restart, had %v", r.id, now, locks)

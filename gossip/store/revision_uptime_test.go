@@ -16,7 +16,7 @@ func TestUptimeBound(t *testing.T) {
 	rev := func(d time.Duration) crdt.Revision { return crdt.RevisionAt(testEpoch.Add(d), 7) }
 	p := uptimeBound{}.next(rev(0), rev(0), "boot 1", time.Minute)
 	if !p.covers(rev(aheadReserve), time.Minute) || p.covers(rev(aheadReserve+time.Millisecond), time.Minute) {
-		t.Error("the room of a new pace is wrong")
+		t.Error("the slack of a new bound is wrong")
 	}
 	for name, c := range map[string]struct{ issued, clock, uptime, want time.Duration }{
 		"there is room":         {time.Second / 2, time.Second / 2, 0, aheadReserve},

@@ -66,9 +66,9 @@ func TestTailFollows(t *testing.T) {
 // TestTailResumes: a returning peer gets the changes it missed, in order if the retained history
 // has them, and otherwise as a snapshot.
 func TestTailResumes(t *testing.T) {
-	for name, window := range map[string]int{"history": 10_000, "cut": 50} {
+	for name, retained := range map[string]int{"history": 10_000, "snapshot": 50} {
 		t.Run(name, func(t *testing.T) {
-			a, b := pair(t, func(c *Config) { c.HistoryEntries = window })
+			a, b := pair(t, func(c *Config) { c.HistoryEntries = retained })
 			put(t, a.s, "/registry/pods/first", "1")
 			for b.pull(a) {
 				b.drain()
@@ -93,7 +93,7 @@ func TestTailResumes(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			want := map[string]int{"history": 501, "cut": 41}[name]
+			want := map[string]int{"history": 501, "snapshot": 41}[name]
 			if records != want {
 				t.Errorf("%d records, want %d", records, want)
 			}
@@ -108,9 +108,9 @@ func TestTailResumes(t *testing.T) {
 // TestFramesAreBounded: a large replica comes in pieces, and a piece of history
 // can be resumed from.
 func TestFramesAreBounded(t *testing.T) {
-	for _, window := range []int{10_000, 50} {
-		t.Run(fmt.Sprint("window=", window), func(t *testing.T) {
-			a, b := pair(t, func(c *Config) { c.HistoryEntries = window })
+	for _, retained := range []int{10_000, 50} {
+		t.Run(fmt.Sprint("retained=", retained), func(t *testing.T) {
+			a, b := pair(t, func(c *Config) { c.HistoryEntries = retained })
 			value := strings.Repeat("x", 100_000)
 			for i := range 100 {
 				put(t, a.s, fmt.Sprintf("/registry/pods/%03d", i), value)
@@ -130,11 +130,11 @@ func TestFramesAreBounded(t *testing.T) {
 					}
 				}
 				b.hangUp(a) // what was not applied comes again
-				if window == 50 {
+				if retained == 50 {
 					break // a snapshot starts again
 				}
 			}
-			if frames < 5 && window > 100 {
+			if frames < 5 && retained > 100 {
 				t.Errorf("%d frames", frames)
 			}
 			for b.pull(a) {

@@ -140,7 +140,7 @@ func TestMemoryComesBack(t *testing.T) {
 	_, before := a.s.origins()
 	a.restart()
 	if _, after := a.s.origins(); after == before || a.s.Vector()[before] != 0 {
-		t.Fatalf("memory goes on as %s after %s, claiming %v", after, before, a.s.Vector())
+		t.Fatalf("memory keeps %s after %s, claiming %v", after, before, a.s.Vector())
 	}
 	if got := get(t, a.s, "/registry/leases/x/a", 0); got != "<none>" {
 		t.Fatalf("memory survived: %s", got)
@@ -186,7 +186,7 @@ func TestPowerLossWhileApplying(t *testing.T) {
 		s, stop := start(t, cfg)
 		defer stop()
 		if !s.Vector().Includes(durableOrigins(acked)) {
-			t.Errorf("crash %d: claims %v, was at %v", i, s.Vector(), acked)
+			t.Errorf("crash %d: includes %v, was at %v", i, s.Vector(), acked)
 		}
 		checkIncluded(t, i, s, a.s)
 	}
@@ -211,19 +211,19 @@ func TestPowerLossWhileApplying(t *testing.T) {
 // checkIncluded checks that s has every key of from that its version vector covers.
 func checkIncluded(t *testing.T, i int, s, from *Store) {
 	t.Helper()
-	claims := s.Vector()
+	included := s.Vector()
 	from.view.Load().items.Ascend(func(it *item) bool {
-		if !classOf(it.key).counted() || !claims.Covers(it.newest().dot) {
+		if !classOf(it.key).counted() || !included.Covers(it.newest().dot) {
 			return true
 		}
 		mine, ok := s.view.Load().items.Get(&item{key: it.key})
 		if !ok {
-			t.Errorf("crash %d: %s is claimed and not there", i, it.key)
+			t.Errorf("crash %d: %s is included and not there", i, it.key)
 			return true
 		}
 		r, err := s.record(mine.newest())
 		if err != nil || !r.Covers(it.newest().dot) {
-			t.Errorf("crash %d: %s is at %v, %v, without the change %s that is claimed", i, it.key, r, err, it.newest().dot)
+			t.Errorf("crash %d: %s is at %v, %v, without the change %s that is included", i, it.key, r, err, it.newest().dot)
 		}
 		return true
 	})

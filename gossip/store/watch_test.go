@@ -95,7 +95,7 @@ func TestWatcherFallsBehind(t *testing.T) {
 		t.Errorf("%d changes are kept, bound is %d", n, cfg.HistoryEntries)
 	}
 	if _, err := s.Range(t.Context(), RangeRequest{Key: []byte("/a/1"), Revision: s.CompactRevision() - 1}); !errors.Is(err, ErrCompacted) {
-		t.Errorf("read behind the window: %v", err)
+		t.Errorf("read behind the retained history: %v", err)
 	}
 }
 
