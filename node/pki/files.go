@@ -11,37 +11,21 @@ import (
 	"github.com/mootkube/moot/node/atomicfile"
 )
 
-const unfinished = ".new" // suffix of a file that is being written
-
-// writeFile puts data at path so that a crash leaves either the old content or
-// the new, readable by the owner alone.
+// writeFile replaces path atomically with a file that only the owner can read.
 func writeFile(path string, data []byte) error {
-	temp := path + unfinished
-	if err := writeSynced(temp, data); err != nil {
-		return fmt.Errorf("write %s: %w", path, errors.Join(err, os.Remove(temp)))
+	// Older versions used this name for the temporary file, which may contain a key. prepareDir
+	// does not cover the administrator's kubeconfig, which is outside the key directory.
+	err := os.Remove(path + atomicfile.Suffix)
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		err = atomicfile.Write(path, data, 0o600)
 	}
-	if err := os.Rename(temp, path); err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	if err := atomicfile.SyncDir(filepath.Dir(path)); err != nil {
+	if err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return nil
 }
 
-func writeSynced(path string, data []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
-}
-
-// readFile returns nil with no error when there is no such file.
+// readFile returns nil and no error if the file does not exist.
 func readFile(path string) ([]byte, error) {
 	data, err := os.ReadFile(path)
 	switch {
@@ -53,8 +37,8 @@ func readFile(path string) ([]byte, error) {
 	return data, nil
 }
 
-// prepareDir makes dir for the owner alone, removes what an interrupted write
-// left and takes away access that others were given to its files.
+// prepareDir creates dir and restricts it and its files to the owner. It removes the temporary
+// files of interrupted writes, including those of older versions, which have the same suffix.
 func prepareDir(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("create key directory: %w", err)
@@ -68,7 +52,7 @@ func prepareDir(dir string) error {
 	}
 	for _, e := range entries {
 		path := filepath.Join(dir, e.Name())
-		if strings.HasSuffix(e.Name(), unfinished) {
+		if strings.HasSuffix(e.Name(), atomicfile.Suffix) {
 			if err := os.Remove(path); err != nil {
 				return fmt.Errorf("remove unfinished file: %w", err)
 			}
