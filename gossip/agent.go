@@ -21,64 +21,64 @@ import (
 	"github.com/mootkube/moot/gossip/wake"
 )
 
-// Errors a caller branches on.
+// Errors that callers check for.
 var (
-	// ErrForgotten: members of an older version have forgotten deletes that this replica
-	// never saw. It has what they have once they run this version.
+	// ErrForgotten means that members of an older version have dropped tombstones that this replica
+	// never saw. The replica can catch up once they are upgraded.
 	ErrForgotten = errors.New("this node was away for so long that members of an older version cannot bring it up to date")
-	// ErrRefused: the cluster does not take this node: an older member has its
-	// name, or it is of another major version. Run ends with it.
+	// ErrRefused means that the cluster rejects this node: an older member has the same name, or
+	// the major versions differ. Run returns it.
 	ErrRefused = errors.New("refused by the cluster")
-	// ErrRemoved: this machine was removed from the cluster. Run ends with it.
+	// ErrRemoved means that this machine was removed from the cluster. Run returns it.
 	ErrRemoved = errors.New("removed from the cluster")
 )
 
-// Agent is this node's part in the cluster. Its methods may be called from many
-// goroutines.
+// Agent runs membership, leader election and replication for this node. It is safe for concurrent
+// use.
 type Agent struct {
 	cfg     Config
 	log     *slog.Logger
-	started time.Time // what its age is counted from
+	started time.Time // the daemon's uptime is counted from here
 
 	ready     chan struct{}
 	setReady  func()
 	changed   wake.Signal
 	readers   wake.All
-	look      wake.Signal // for the membership loop
+	look      wake.Signal // wakes the membership loop
 	events    chan serf.Event
-	stale     atomic.Bool // serf has news
+	stale     atomic.Bool // serf's member list has changed
 	refreshes chan chan struct{}
 	exchange  *exchange.Exchange
 	stability stability
-	catching  *gather.Calls    // by reads
-	history   *history.History // nil where each member numbers its changes itself
-	end       chan error       // why Run ends, if not for its context
-	announce  sync.Mutex       // held while the card is changed and broadcast
+	catching  *gather.Calls    // shares CatchUp calls between reads
+	history   *history.History // nil if each member assigns its own revisions
+	end       chan error       // ends Run with an error
+	announce  sync.Mutex       // held while the metadata is changed and broadcast
 
-	mu      sync.Mutex
-	running *running // nil unless Run runs
-	card    card
-	members map[string]Member
-	leader  string
-	term    uint64
-	since   time.Time // of the term
-	links   map[string]*link
+	mu       sync.Mutex
+	running  *running // nil unless Run is running
+	metadata metadata
+	members  map[string]Member
+	leader   string
+	term     uint64
+	since    time.Time // start of the term
+	links    map[string]*link
 
 	liveOrigins map[crdt.Origin]bool // of the other live members
-	failed      map[string]bool      // members that serf holds dead
+	failed      map[string]bool      // members that serf reports as failed
 	sparse      bool                 // there are too many members to tail them all
 }
 
-// running is what exists while [Agent.Run] runs.
+// running is the state that exists only during [Agent.Run].
 type running struct {
-	ctx       context.Context
-	port      Port
-	transport *transport
-	serf      *serf.Serf
-	gate      *gate
-	keyring   *memberlist.Keyring
-	joining   chan struct{} // held while serf joins
-	joined    atomic.Bool   // some other member took this node
+	ctx         context.Context
+	port        Port
+	transport   *transport
+	serf        *serf.Serf
+	mergeFilter *mergeFilter
+	keyring     *memberlist.Keyring
+	joining     chan struct{} // held while serf joins
+	joined      atomic.Bool   // another member has accepted this node
 }
 
 // New returns an agent; [Agent.Run] starts it.
@@ -100,27 +100,27 @@ func New(cfg Config) (*Agent, error) {
 
 		refreshes: make(chan chan struct{}),
 		end:       make(chan error, 1),
-		card: card{
-			number: cfg.Number, origin: cfg.Store.Origin(), birth: cfg.Birth, api: cfg.API, version: cfg.Version,
+		metadata: metadata{
+			number: cfg.Number, origin: cfg.Store.Origin(), startTime: cfg.Birth, api: cfg.API, version: cfg.Version,
 			machine: cfg.Machine[:min(len(cfg.Machine), tagMachineBytes)],
 		},
 		links: make(map[string]*link),
 	}
 	a.setReady = sync.OnceFunc(func() { close(a.ready) })
 	a.catching = gather.New(a.CatchUp, 1, catchUpEvery)
-	a.exchange = exchange.New(cfg.Store, parts{a}, cfg.AckWait)
+	a.exchange = exchange.New(cfg.Store, partitions{a}, cfg.AckWait)
 	a.members = map[string]Member{cfg.Name: a.self(a.started)}
 	a.leader, a.term, a.since = cfg.Name, 1, a.started
 	if cfg.Shared != nil {
-		a.card.history = true
+		a.metadata.history = true
 		a.members[cfg.Name] = a.self(a.started)
 		a.history = a.newHistory(cfg.Shared)
 	}
 	return a, nil
 }
 
-// Run takes part in the cluster until ctx ends. It ends with [ErrRefused] or [ErrRemoved]
-// when the cluster will not have this node. It is called once.
+// Run takes part in the cluster until ctx ends. It returns [ErrRefused] or [ErrRemoved] if the
+// cluster rejects this node. Call it only once.
 func (a *Agent) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	port, err := a.cfg.Network.Open(Endpoint{
@@ -154,7 +154,7 @@ func (a *Agent) Run(ctx context.Context) error {
 		var err error
 		select {
 		case <-ctx.Done():
-			<-resigned // its followers hear of it
+			<-resigned // let it notify its followers first
 		case err = <-a.end:
 		}
 		a.mu.Lock()
@@ -171,26 +171,26 @@ func (a *Agent) Run(ctx context.Context) error {
 func (a *Agent) stop(why error) {
 	select {
 	case a.end <- why:
-	default: // it ends already
+	default: // Run is already ending
 	}
 }
 
-// CloseRemoved ends what there is with machines that were removed.
+// CloseRemoved closes all connections to machines that were removed from the cluster.
 func (a *Agent) CloseRemoved() {
 	if r := a.current(); r != nil {
 		r.port.CloseRemoved()
 	}
 }
 
-// accept sends an accepted stream where it belongs.
+// accept routes an accepted stream to the handler of its protocol.
 func (a *Agent) accept(ctx context.Context, r *running, s Stream) {
-	if s.Removed && s.Protocol != ProtocolStore { // there it is told why
+	if s.Removed && s.Protocol != ProtocolStore { // the replication server tells it why
 		_ = s.Close()
 		return
 	}
 	switch s.Protocol {
 	case ProtocolGossip:
-		r.transport.hand(s.Conn)
+		r.transport.handToMemberlist(s.Conn)
 	case ProtocolStore:
 		a.serve(ctx, s)
 	case ProtocolHistory:
@@ -227,8 +227,8 @@ func (a *Agent) Dial(ctx context.Context, name, protocol string) (net.Conn, erro
 	return conn, err
 }
 
-// drainEvents keeps serf from waiting for its reader. Events are hints: what
-// there is to know is read from serf itself.
+// drainEvents reads serf's events so that serf never blocks. Events are only hints: the membership
+// loop reads the current state from serf.
 func (a *Agent) drainEvents(s *serf.Serf) error {
 	for {
 		select {
@@ -241,14 +241,14 @@ func (a *Agent) drainEvents(s *serf.Serf) error {
 	}
 }
 
-// current returns what runs, nil when nothing does.
+// current returns the state of Run, or nil if the agent is not running.
 func (a *Agent) current() *running {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.running
 }
 
-// link returns the link to a peer, made at first use.
+// link returns the link to a peer and creates it on first use.
 func (a *Agent) link(name string) *link {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -260,11 +260,11 @@ func (a *Agent) link(name string) *link {
 	return l
 }
 
-// self is this node as a member.
+// self returns this node as a member.
 func (a *Agent) self(now time.Time) Member {
-	c := a.card
+	c := a.metadata
 	m := Member{
-		Name: a.cfg.Name, Number: c.number, Origin: c.origin, Birth: c.birth,
+		Name: a.cfg.Name, Number: c.number, Origin: c.origin, Birth: c.startTime,
 		Addr: a.advertise(), API: c.api, Version: c.version, NoPods: c.noPods, History: c.history, State: StateAlive, Self: true,
 	}
 	switch {
@@ -276,42 +276,39 @@ func (a *Agent) self(now time.Time) Member {
 	return m
 }
 
-// Ready is closed once the port is open and the first try to reach the cluster
-// is over, whether or not it succeeded: a node that boots alone is ready alone.
+// Ready is closed once the port is open and the first attempt to reach the cluster has ended, with
+// or without success. A node that boots alone becomes ready too.
 func (a *Agent) Ready() <-chan struct{} { return a.ready }
 
-// Members returns every known member, this node included, the dead ones too,
-// in order of name.
+// Members returns all known members, sorted by name. It includes this node and dead members.
 func (a *Agent) Members() []Member {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return sorted(a.members)
 }
 
-// Changed fires after the members, a state or the leader have changed. It is
-// level-triggered and holds one signal: re-read after each. It is for one
-// reader; see [Agent.Subscribe] for more.
+// Changed fires after the member list, a member's state or the leader has changed. It buffers one
+// signal, so re-read the state after each. It supports one reader; others use [Agent.Subscribe].
 func (a *Agent) Changed() <-chan struct{} { return a.changed }
 
 // Subscribe returns a channel that fires as [Agent.Changed] does, until cancel
 // is called.
 func (a *Agent) Subscribe() (changed <-chan struct{}, cancel func()) { return a.readers.Add() }
 
-// Leader returns the member that leads, by this node's view; see [Elect].
+// Leader returns the leader as this node sees it; see [Elect].
 func (a *Agent) Leader() (Member, bool) { return Elect(a.Members()) }
 
-// Hold is the store's acknowledgement hook: it calls release once a live peer
-// has revision rev on disk, after Config.AckWait, or at once when no peer is
-// live. It does not block.
+// Hold is the store's acknowledgement hook. It calls release when a live peer has revision rev on
+// disk, after Config.AckWait at the latest, or immediately if no peer is live. It does not block.
 func (a *Agent) Hold(rev int64, release func()) { a.exchange.Acks.Hold(rev, release) }
 
-// SetNoPods tells the members whether this node's kubelet is down: its pods are
-// not looked after then, though the node lives.
+// SetNoPods announces whether this node's kubelet is down. In that case the node is alive but
+// nothing manages its pods.
 func (a *Agent) SetNoPods(down bool) error {
-	return a.setCard(func(c *card) { c.noPods = down })
+	return a.updateMetadata(func(c *metadata) { c.noPods = down })
 }
 
-// SetNumber changes the node number that members are told.
+// SetNumber changes the node number that this node announces.
 func (a *Agent) SetNumber(n crdt.NodeNumber) error {
-	return a.setCard(func(c *card) { c.number = n })
+	return a.updateMetadata(func(c *metadata) { c.number = n })
 }

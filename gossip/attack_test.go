@@ -49,7 +49,7 @@ func (l *logLines) matching(s string) int {
 	return n
 }
 
-// pair is two members; what the first logs is kept.
+// pair starts two members and records the log of the first.
 func pair(t *testing.T) (a *authority, n1, n2 *machine, log *logLines) {
 	t.Helper()
 	a, log = newAuthority(t), &logLines{}
@@ -85,7 +85,7 @@ func endsQuietly(t *testing.T, c net.Conn) []byte {
 	return said
 }
 
-// speaks reports whether a cluster still works: a change gets across.
+// speaks checks that the cluster still replicates a change.
 func speaks(t *testing.T, from, to *machine) {
 	t.Helper()
 	key := "/registry/pods/default/after-" + t.Name()
@@ -139,8 +139,7 @@ func TestGarbageOnThePort(t *testing.T) {
 func TestHalfOpenFlood(t *testing.T) {
 	_, n1, n2, _ := pair(t)
 	n1.stop()
-	// The flood comes from the address of a member here, so it is held to the
-	// places of one address.
+	// The flood comes from a member's address, so only the limit per address applies.
 	n1.start(n2.addr)
 	eventually(t, "they are together again", func() bool { return n1.alive() == 2 && n2.alive() == 2 })
 	var conns []net.Conn
@@ -154,7 +153,7 @@ func TestHalfOpenFlood(t *testing.T) {
 	speaks(t, n1, n2)
 }
 
-func TestStrangers(t *testing.T) {
+func TestNonMembersAreRejected(t *testing.T) {
 	a, n1, n2, log := pair(t)
 	other := newAuthority(t)
 	try := func(what string, cfg *tls.Config) error {
@@ -197,9 +196,8 @@ func TestStrangers(t *testing.T) {
 	speaks(t, n1, n2)
 }
 
-// A member's certificate does not let it speak for another, and what it sends
-// cannot hurt.
-func TestMemberWithoutManners(t *testing.T) {
+// A member's certificate does not let it impersonate another member, and its garbage does no harm.
+func TestMisbehavingMember(t *testing.T) {
 	a, n1, n2, _ := pair(t)
 	member := *a.issue(t, "n3")
 	open := func() *tls.Conn {
@@ -259,7 +257,7 @@ func TestReplayedDatagrams(t *testing.T) {
 	eventually(t, "datagrams are caught", func() bool { return tap.count() > 20 })
 	n2.stop()
 	eventually(t, "the death is noticed", func() bool { return n1.alive() == 1 })
-	// What n2 said while it lived does not bring it back.
+	// Replaying n2's datagrams does not bring it back to life.
 	u, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(n1.addr))
 	if err != nil {
 		t.Fatal(err)
@@ -283,7 +281,7 @@ func TestReplayedDatagrams(t *testing.T) {
 	speaks(t, n2, n1)
 }
 
-// tap is real sockets whose sent datagrams are kept.
+// tap is a network of real sockets that records the datagrams sent.
 type tap struct {
 	mu   sync.Mutex
 	sent [][]byte
@@ -326,7 +324,7 @@ func TestIdentityRotates(t *testing.T) {
 	speaks(t, n1, n2)
 }
 
-func TestJoinHookGetsStrangers(t *testing.T) {
+func TestJoinHookGetsNonMembers(t *testing.T) {
 	a := newAuthority(t)
 	n1 := newMachine(t, a, 1, "n1")
 	got := make(chan string, 1)
@@ -363,19 +361,19 @@ func TestRunLeaksNothing(t *testing.T) {
 		n2.stop()
 	}
 	round()
-	goroutines, files := settled(t, runtime.NumGoroutine()+5), openFiles(t)
+	goroutines, files := awaitGoroutines(t, runtime.NumGoroutine()+5), openFiles(t)
 	for range 3 {
 		round()
 	}
-	settled(t, goroutines)
+	awaitGoroutines(t, goroutines)
 	if now := openFiles(t); now > files {
 		t.Errorf("%d files are open, %d were", now, files)
 	}
 }
 
-// settled waits until no more than limit goroutines run, and returns how many
+// awaitGoroutines waits until no more than limit goroutines run, and returns how many
 // that is.
-func settled(t *testing.T, limit int) int {
+func awaitGoroutines(t *testing.T, limit int) int {
 	t.Helper()
 	eventually(t, "goroutines end", func() bool { return runtime.NumGoroutine() <= limit })
 	return runtime.NumGoroutine()

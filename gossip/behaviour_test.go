@@ -50,7 +50,7 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 		if got := n1.Agent.Status().Acks; got.Peer != before.Peer+2 || got.TimedOut != 0 {
 			t.Errorf("counts %+v after %+v", got, before)
 		}
-		// Both are: the write goes on alone, once; then nobody waits for them.
+		// Both are silent: one write times out and is local only; later writes do not wait.
 		c.Net.Dark(c.Nodes[2].Addr.Addr())
 		if took := timedPut(t, n1, "/k/none"); took < 500*time.Millisecond || took > 600*time.Millisecond {
 			t.Errorf("with all peers silent, a write waited for %v", took)
@@ -120,7 +120,7 @@ func TestKilledDaemonComesBack(t *testing.T) {
 			return stateOf(c.Nodes[1], "n1") == gossip.StateSuspect && stateOf(c.Nodes[2], "n1") == gossip.StateSuspect
 		})
 		simulate.Pass(300 * time.Millisecond)
-		// It comes back with its replica, and seeks whom the register names.
+		// It comes back with its replica and dials the addresses in the member records.
 		if err := n1.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -131,8 +131,8 @@ func TestKilledDaemonComesBack(t *testing.T) {
 	})
 }
 
-// A daemon that is killed resets its streams. Once it is no longer tailed,
-// nothing else happens that would have the others look at it again.
+// Killing a daemon resets its streams. After the others stop tailing it, no further event triggers
+// a check.
 func TestKilledDaemonIsDead(t *testing.T) {
 	inBubble(t, 5, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
@@ -159,8 +159,8 @@ func TestKilledDaemonIsDead(t *testing.T) {
 	})
 }
 
-// When most members lose power at the same instant nobody is left to confirm what
-// a survivor suspects. It must find out soon all the same, for it has to lead.
+// If most members lose power at once, nobody can confirm a survivor's suspicion. The survivor must
+// still detect the deaths soon, because it has to lead.
 func TestMostDieAtOnce(t *testing.T) {
 	for _, size := range []struct {
 		all, crash int
@@ -205,7 +205,7 @@ func TestMostDieAtOnce(t *testing.T) {
 	}
 }
 
-// register writes the register of members, as joining does.
+// register writes the member records, as joining does.
 func register(t *testing.T, at *simulate.Node, nodes ...*simulate.Node) {
 	t.Helper()
 	for _, n := range nodes {
@@ -289,8 +289,7 @@ func TestRestartWindow(t *testing.T) {
 	})
 }
 
-// TestRestartWindowByAnotherClock: the window is as long as it was announced to be
-// where the clock is behind or ahead.
+// The restart window has the announced length even if the clocks differ.
 func TestRestartWindowByAnotherClock(t *testing.T) {
 	for what, ahead := range map[string]time.Duration{"behind": -2 * time.Minute, "ahead": 2 * time.Minute} {
 		t.Run(what, func(t *testing.T) {
@@ -514,7 +513,7 @@ func TestOtherMajorVersionIsRefused(t *testing.T) {
 	})
 }
 
-func TestYoungerOfOneNameGivesWay(t *testing.T) {
+func TestYoungerMemberWithTheSameNameIsRefused(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
 		twin := c.Add()

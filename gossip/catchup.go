@@ -13,13 +13,12 @@ import (
 	"github.com/mootkube/moot/gossip/exchange"
 )
 
-// askAtOnce bounds the members asked at once what they have.
+// askAtOnce limits how many members are asked for their version vectors in parallel.
 const askAtOnce = 16
 
-// errNotRunning: the agent does not run.
 var errNotRunning = errors.New("gossip agent is not running")
 
-// ask returns what a member has, and notes it.
+// ask fetches a member's welcome message and records its version vectors.
 func (a *Agent) ask(ctx context.Context, m Member) (welcome, error) {
 	r := a.current()
 	if r == nil {
@@ -36,7 +35,7 @@ func (a *Agent) ask(ctx context.Context, m Member) (welcome, error) {
 	return w, nil
 }
 
-// askAt asks the member at an address who it is and what it has.
+// askAt fetches the welcome message, with name and version vector, from an address.
 func (a *Agent) askAt(ctx context.Context, r *running, at netip.AddrPort, name string) (welcome, error) {
 	conn, _, w, err := a.open(ctx, r, at, name, modeAsk, func() {})
 	if err != nil {
@@ -46,17 +45,17 @@ func (a *Agent) askAt(ctx context.Context, r *running, at netip.AddrPort, name s
 	return w, nil
 }
 
-// CatchUp waits until this replica has what every reachable member had when it
-// was asked. It gives each member Config.CatchUpWait to answer and as long
-// again for what it has to arrive, and returns an error that names those that
-// failed; what the others had is here regardless. When it has all that any member
-// has of this replica's own changes, it says so to the store.
+// CatchUp waits until this replica has every change that the reachable members had when they were
+// asked. Each member gets Config.CatchUpWait to answer, and the same again to deliver its changes.
+// The error names the members that failed; the changes of the others have arrived regardless. If no
+// member has a change of this replica's origin that the replica lacks, CatchUp calls
+// [Replica.Trust].
 func (a *Agent) CatchUp(ctx context.Context) error {
 	var (
 		wg    sync.WaitGroup
 		mu    sync.Mutex
 		errs  []error
-		whole = make(map[string]bool) // what they have of this replica's own
+		whole = make(map[string]bool) // by member: we have all its changes of our origin
 		slots = make(chan struct{}, askAtOnce)
 	)
 	for _, m := range a.Members() {
@@ -84,10 +83,10 @@ func (a *Agent) CatchUp(ctx context.Context) error {
 	return a.cfg.Store.Trust(ctx)
 }
 
-// catchUpEvery is for how long a call that hangs keeps the next from beginning.
+// catchUpEvery is how long a hanging CatchUp call delays the next one.
 const catchUpEvery = 50 * time.Millisecond
 
-// CatchUpShared is [Agent.CatchUp] for many callers at once, such as reads.
+// CatchUpShared is [Agent.CatchUp] for many concurrent callers, such as reads. They share calls.
 func (a *Agent) CatchUpShared(ctx context.Context) error {
 	if a.current() == nil {
 		return errNotRunning
@@ -95,8 +94,8 @@ func (a *Agent) CatchUpShared(ctx context.Context) error {
 	return a.catching.Wait(ctx)
 }
 
-// catchUpWith waits until this replica has what a member had when it was asked. It
-// reports whether that is all of this replica's own changes that the member has.
+// catchUpWith waits until this replica has the changes that a member had when it was asked. It
+// reports whether this replica then has every change of its own origin that the member has.
 func (a *Agent) catchUpWith(ctx context.Context, m Member) (all bool, err error) {
 	w, err := a.ask(ctx, m)
 	if err != nil {
@@ -128,8 +127,8 @@ func (a *Agent) await(ctx context.Context, goal crdt.Vector) error {
 	return nil
 }
 
-// Bootstrap waits until a new replica has all that one live peer had. A node that knows
-// of no other member returns at once.
+// Bootstrap waits until a new replica has copied the state of one live peer. It returns immediately
+// if the node knows no other member.
 func (a *Agent) Bootstrap(ctx context.Context) error {
 	changed, cancel := a.Subscribe()
 	defer cancel()
@@ -148,13 +147,13 @@ func (a *Agent) Bootstrap(ctx context.Context) error {
 			}
 			w, err := a.ask(ctx, m)
 			if err == nil {
-				a.log.Info("getting the store from the cluster", "peer", m.Name, "missing", exchange.Distance(a.cfg.Store.Vector(), w.Vector))
+				a.log.Info("copying the store from the cluster", "peer", m.Name, "missing", exchange.Distance(a.cfg.Store.Vector(), w.Vector))
 				err = a.awaitFrom(ctx, w.Vector, m.Name)
 			}
 			if err == nil {
 				return nil
 			}
-			a.log.Debug("peer does not bring the store", "peer", m.Name, "err", err)
+			a.log.Debug("cannot copy the store from peer", "peer", m.Name, "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -165,24 +164,24 @@ func (a *Agent) Bootstrap(ctx context.Context) error {
 	}
 }
 
-// alone reports whether this node knows of nobody else, here or elsewhere.
+// alone reports whether this node knows no other member and has no address to try.
 func (a *Agent) alone() bool {
-	return len(a.sought()) == 0 && !slices.ContainsFunc(a.Members(), func(m Member) bool { return !m.Self && m.State != StateLeft })
+	return len(a.rejoinAddresses()) == 0 && !slices.ContainsFunc(a.Members(), func(m Member) bool { return !m.Self && m.State != StateLeft })
 }
 
-// takeSilence is for how long a member may bring nothing before another is asked.
-const takeSilence = 10 * time.Second
+// bootstrapSilence is how long a member may send no changes before Bootstrap asks another.
+const bootstrapSilence = 10 * time.Second
 
-// awaitFrom waits until this replica includes goal, or the member that goal came from is
-// no longer there or sends nothing; others may bring it all the same.
+// awaitFrom waits until this replica includes goal, from whichever peer. It fails if the named
+// member, which reported goal, dies or stops sending changes.
 func (a *Agent) awaitFrom(ctx context.Context, goal crdt.Vector, name string) error {
 	advanced, cancel := a.exchange.Advanced.Add()
 	defer cancel()
 	changed, done := a.Subscribe()
 	defer done()
 	peer := a.link(name)
-	got := peer.took()
-	silence := time.NewTicker(takeSilence)
+	got := peer.appliedBatches()
+	silence := time.NewTicker(bootstrapSilence)
 	defer silence.Stop()
 	for {
 		included := a.cfg.Store.Vector().Includes(goal)
@@ -199,7 +198,7 @@ func (a *Agent) awaitFrom(ctx context.Context, goal crdt.Vector, name string) er
 		case <-advanced:
 		case <-changed:
 		case <-silence.C:
-			now := peer.took()
+			now := peer.appliedBatches()
 			if now == got {
 				return errors.New("the peer sends nothing")
 			}
@@ -210,16 +209,16 @@ func (a *Agent) awaitFrom(ctx context.Context, goal crdt.Vector, name string) er
 	}
 }
 
-// announceOrigin tells the members of a new incarnation of the store.
+// announceOrigin announces the store's origin if it has changed.
 func (a *Agent) announceOrigin(ctx context.Context) {
 	origin := a.cfg.Store.Origin()
 	a.mu.Lock()
-	known := a.card.origin == origin
+	known := a.metadata.origin == origin
 	a.mu.Unlock()
 	if known {
 		return
 	}
-	if err := a.setCard(func(c *card) { c.origin = origin }); err != nil && ctx.Err() == nil {
-		a.log.Warn("new incarnation is not announced", "err", err)
+	if err := a.updateMetadata(func(c *metadata) { c.origin = origin }); err != nil && ctx.Err() == nil {
+		a.log.Warn("cannot announce new store origin", "err", err)
 	}
 }

@@ -35,7 +35,7 @@ func inBubble(t *testing.T, nodes int, test func(t *testing.T, c *simulate.Clust
 	})
 }
 
-// states is what a node holds of the others, in one line.
+// states returns a node's view of the others, in one line.
 func states(n *simulate.Node) string {
 	var b strings.Builder
 	for _, m := range n.Agent.Members() {
@@ -64,7 +64,7 @@ func running(c *simulate.Cluster) []*simulate.Node {
 	return out
 }
 
-// whole reports whether each of the nodes holds exactly these alive.
+// whole reports whether each node sees exactly these nodes as alive.
 func whole(nodes []*simulate.Node) bool {
 	names := map[string]bool{}
 	for _, n := range nodes {
@@ -168,8 +168,8 @@ func TestCrashIsNoticed(t *testing.T) {
 			return true
 		})
 		t.Logf("suspect after %v, dead after %v", suspect, suspect+dead)
-		// In this bubble time is exact: serf's declaration is believed once a
-		// call has failed, not only after a stream's longest silence.
+		// Simulated time is exact: a failed call confirms serf's report before the stream's silence
+		// limit is reached.
 		if suspect+dead >= 2400*time.Millisecond {
 			t.Error("a call does not confirm the death")
 		}
@@ -199,7 +199,7 @@ func addrs(nodes []*simulate.Node) []netip.Addr {
 	return out
 }
 
-func TestCutAndHeal(t *testing.T) {
+func TestPartitionAndHeal(t *testing.T) {
 	inBubble(t, 5, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
 		small, large := c.Nodes[:2], c.Nodes[2:]

@@ -15,55 +15,54 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// Config is what an [Agent] needs to know. Use [DefaultConfig] and change what
-// differs.
+// Config configures an [Agent]. Start from [DefaultConfig].
 type Config struct {
 	// Name is the node's name, unique in the cluster. The certificate of
 	// Identity carries it as common name.
 	Name string
 	// Number goes into the node's revisions; unique in the cluster.
 	Number crdt.NodeNumber
-	// Birth is when this daemon started by its own clock, which members that have
-	// run for longer put right if need be. The oldest live birth leads.
+	// Birth is the daemon's start time by its own clock. The agent corrects it if a member with a
+	// later start time has been running longer. The live member with the earliest start time leads.
 	Birth crdt.Stamp
-	// Cluster is the cluster's id. Members of another are refused.
+	// Cluster is the cluster ID. Members of another cluster are refused.
 	Cluster string
-	// Version is the program's version; another major version is refused.
+	// Version is the binary's version. Members of another major version are refused.
 	Version string
 
-	// Bind is the address of the one port, TCP and UDP. Advertise is where
-	// peers reach it; the zero value means Bind. API is where this node's API
-	// server answers; peers read it from the tags.
+	// Bind is the address of the gossip port, TCP and UDP. Advertise is the address at which peers
+	// reach it; the zero value means Bind. API is the address of this node's API server, which
+	// peers read from the serf tags.
 	Bind, Advertise, API netip.AddrPort
 
-	// Identity returns the certificate and key of this node and the authority
-	// that signed the peers'. It is asked at every handshake, so keys rotate
-	// without a restart.
+	// Identity returns this node's certificate and key, and the peer CA. It is called for every
+	// handshake, so keys can rotate without a restart.
 	Identity func() (*tls.Certificate, *x509.CertPool, error)
-	// Machine is this node's, as its certificate names it. Removed says of others whether they
-	// were removed from the cluster, by the whole name or its first 16 characters; nil: none was.
+	// Machine is the machine ID in this node's certificate. Removed reports whether a machine was
+	// removed from the cluster. It gets the whole ID or its first 16 characters.
 	Machine string
 	Removed func(machine string) bool
-	// RemovedAt says whether an address is that of such a machine, and of no member.
+	// RemovedAt reports whether an address belongs to a removed machine and to no current member.
 	RemovedAt func(netip.Addr) bool
 	// Keys are the gossip keys, 32 bytes each. The first encrypts, all decrypt.
 	Keys [][]byte
-	// Seeds returns addresses of members to try, beside those remembered in the
-	// store. It may return none, and this node's own address.
+	// Seeds returns addresses of members to try, in addition to those in the member records. The
+	// result may be empty and may include this node's own address.
 	Seeds func() []netip.AddrPort
 
-	// Store is replicated.
+	// Store is the store to replicate.
 	Store Replica
-	// Shared is the store behind Store if the members are to share one history, once
-	// all that are alive can: see package history. Nil: each numbers its changes itself.
+	// Shared is the store behind Store. If it is set, the members share one history as soon as all
+	// live members support that; see package history. If it is nil, each member assigns its own
+	// revisions.
 	Shared *store.Store
-	// Join is handed each connection of a node that wants to become a member:
-	// TLS with this node's certificate, the client unauthenticated. It owns the
-	// connection and runs in a goroutine of its own; Run waits for it, so it
-	// ends once the connection is closed. Nil closes such connections.
+	// Join handles a connection from a node that wants to become a member. The connection uses TLS
+	// with this node's certificate; the client is unauthenticated. Join owns the connection and
+	// runs in a separate goroutine. Run waits for it, so it must return once the connection is
+	// closed. If Join is nil, such connections are closed.
 	Join func(net.Conn)
-	// Handlers serve the members' streams of other protocols, each in a goroutine of its
-	// own. A stream is closed when its handler returns.
+	// Handlers serve members' streams of other protocols, each in a separate goroutine. A stream is
+	// closed when its handler returns.
 	Handlers map[string]func(context.Context, net.Conn)
 
 	// Network carries the traffic: nil for real sockets.
@@ -73,25 +72,25 @@ type Config struct {
 	// Log receives what an operator should know.
 	Log *slog.Logger
 
-	// AckWait is how long a write waits for the first peer before it is
-	// acknowledged alone.
+	// AckWait is how long a write waits for the first peer before it is acknowledged with only the
+	// local copy.
 	AckWait time.Duration
-	// Heartbeat is how often an idle replication stream speaks. A peer silent
-	// for SuspectAfter is suspected by this node; one that serf declared dead is
-	// believed to be after DeadAfter.
+	// Heartbeat is the heartbeat interval of a replication stream. This node suspects a peer that
+	// has been silent for SuspectAfter. It accepts serf's report that a peer has failed after
+	// DeadAfter of silence.
 	Heartbeat, SuspectAfter, DeadAfter time.Duration
-	// Lease is for how long a leader of the shared history may go on without hearing
-	// from a member of its term.
+	// Lease is how long the leader of the shared history may continue without an answer from a
+	// member of its term.
 	Lease time.Duration
-	// CatchUpWait bounds, for each member, the wait of CatchUp.
+	// CatchUpWait limits how long CatchUp waits for each member.
 	CatchUpWait time.Duration
-	// Mesh is up to how many members all tail each other; beyond it each tails
-	// Degree others.
+	// Mesh is the largest cluster size at which all members tail each other. In larger clusters
+	// each member tails Degree others.
 	Mesh, Degree int
 }
 
-// DefaultConfig returns the configuration to start from. Name, Number, Birth,
-// Cluster, Version, Bind, Identity, Keys and Store are still to be set.
+// DefaultConfig returns the defaults. The caller must still set Name, Number, Birth, Cluster,
+// Version, Bind, Identity, Keys and Store.
 func DefaultConfig() Config {
 	return Config{
 		Seeds:        func() []netip.AddrPort { return nil },
@@ -110,17 +109,17 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate reports the first thing wrong with the configuration.
+// Validate returns the first error in the configuration.
 func (c Config) Validate() error {
 	switch {
 	case c.Name == "" || len(c.Name) > 128:
-		return fmt.Errorf("validate gossip config: name %q is not of 1 to 128 bytes", c.Name)
+		return fmt.Errorf("validate gossip config: name %q must have 1 to 128 bytes", c.Name)
 	case c.Number == 0:
 		return errors.New("validate gossip config: no node number")
 	case c.Birth == 0:
-		return errors.New("validate gossip config: no birth stamp")
+		return errors.New("validate gossip config: no start time")
 	case c.Cluster == "" || len(c.Cluster) > 200:
-		return fmt.Errorf("validate gossip config: cluster id %q is not of 1 to 200 bytes", c.Cluster)
+		return fmt.Errorf("validate gossip config: cluster id %q must have 1 to 200 bytes", c.Cluster)
 	case !c.Bind.IsValid():
 		return errors.New("validate gossip config: no address to bind")
 	case c.Identity == nil || c.Store == nil || c.Now == nil || c.Log == nil || c.Seeds == nil || c.Removed == nil || c.RemovedAt == nil:

@@ -1,11 +1,10 @@
 package gossip
 
-// Elect returns the leader among the members: the live one with the oldest
-// birth, the name breaking ties. It is sticky by construction: a member that
-// joins is younger, whatever its clock said when it started (birth.go), and one
-// that restarts is born anew. A suspected member keeps the lead until it is
-// declared dead, since moving it costs more than waiting; one that is restarting
-// has given it up.
+// Elect returns the leader: the live member with the earliest start time. Names break ties.
+// Leadership is stable because a member that joins is always younger, whatever its clock said at
+// startup (starttime.go), and a member that restarts gets a new start time. A suspect leader stays
+// leader until it is declared dead, because a leader change costs more than waiting. A restarting
+// member does not lead.
 func Elect(members []Member) (leader Member, ok bool) {
 	for _, m := range members {
 		if m.State != StateAlive && m.State != StateSuspect {

@@ -13,9 +13,9 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// Nodes crash, are killed, cut off and come back at random while all write.
-// When all is well again there is one cluster, one leader, one content, and
-// every write that was acknowledged is in it. MOOT_GOSSIP_SEED tries one seed.
+// Nodes crash, are killed, are partitioned and come back at random while all write. Afterwards
+// there is one cluster with one leader and the same content everywhere, including every
+// acknowledged write. MOOT_GOSSIP_SEED runs a single seed.
 func TestRandomFaults(t *testing.T) {
 	seeds := []uint64{1, 2, 3, 4, 5, 6}
 	if s, err := strconv.ParseUint(os.Getenv("MOOT_GOSSIP_SEED"), 10, 64); err == nil {

@@ -21,18 +21,18 @@ const (
 	retryFirst    = 50 * time.Millisecond
 	retryLast     = time.Second
 	openTimeout   = 5 * time.Second  // for the hello and its answer
-	streamSilence = 5 * time.Second  // after which a stream is opened anew
-	sendTimeout   = 15 * time.Second // for the peer to take
-	probeEvery    = 2 * time.Second  // of the peer's clock
+	streamSilence = 5 * time.Second  // a stream is reopened after this much silence
+	sendTimeout   = 15 * time.Second // for the peer to read a message
+	probeEvery    = 2 * time.Second  // measures the peer's clock offset
 )
 
-// failure is a peer's refusal, in its own words.
+// failure is a refusal that a peer sent, as an error.
 type failure struct{ fail }
 
 func (f *failure) Error() string { return f.Text }
 
-// follow keeps a stream to a peer until ctx ends. It tells whether the peer lives, and
-// brings its changes where the two share no history.
+// follow keeps a stream to a peer open until ctx ends. The stream shows whether the peer is alive,
+// and carries its changes if the two share no history.
 func (a *Agent) follow(ctx context.Context, r *running, l *link) {
 	delay, told := retryFirst, false
 	for {
@@ -46,11 +46,11 @@ func (a *Agent) follow(ctx context.Context, r *running, l *link) {
 		_, own := errors.AsType[*exchange.ApplyError](err)
 		l.down(err, refused || own)
 		if own && !told && !errors.Is(err, exchange.ErrCopied) && !errors.Is(err, store.ErrFollower) {
-			a.log.Warn("changes of a peer are not taken in", "peer", l.name, "err", err)
+			a.log.Warn("cannot apply a peer's changes", "peer", l.name, "err", err)
 		}
 		told = own
-		if refused && refusal.Code == failForgotten && l.fallBehind() {
-			a.log.Warn("a member does not bring this node up to date", "member", l.name, "err", ErrForgotten)
+		if refused && refusal.Code == failForgotten && l.markBehind() {
+			a.log.Warn("cannot catch up with a member", "member", l.name, "err", ErrForgotten)
 		}
 		if time.Since(started) > 2*streamSilence {
 			delay = retryFirst
@@ -64,17 +64,17 @@ func (a *Agent) follow(ctx context.Context, r *running, l *link) {
 	}
 }
 
-// followOnce keeps a stream to a peer until it ends.
+// followOnce opens one stream to a peer and runs it until it ends.
 func (a *Agent) followOnce(ctx context.Context, r *running, l *link) error {
 	to, ok := a.addressOf(l.name)
 	if !ok {
 		return errors.New("address is not known")
 	}
-	conn, in, greeting, err := a.open(ctx, r, to, l.name, modeTail, l.hear)
+	conn, in, greeting, err := a.open(ctx, r, to, l.name, modeTail, l.recordActivity)
 	if err != nil {
 		return err
 	}
-	defer conn.Close() //nolint:errcheck // it is over
+	defer conn.Close() //nolint:errcheck // the stream has ended
 	l.Learn(greeting.Vector)
 	a.stability.learn(greeting.Stable)
 	l.up()
@@ -89,8 +89,7 @@ func (a *Agent) followOnce(ctx context.Context, r *running, l *link) error {
 	return g.Wait()
 }
 
-// open opens a stream to a member and exchanges greetings. Heard is called whenever
-// something arrives.
+// open opens a stream to a member and exchanges greetings. It calls heard whenever data arrives.
 func (a *Agent) open(ctx context.Context, r *running, to netip.AddrPort, name string, mode uint64, heard func()) (net.Conn, *bufio.Reader, welcome, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
@@ -114,7 +113,7 @@ func (a *Agent) open(ctx context.Context, r *running, to netip.AddrPort, name st
 		}
 		return nil, nil, welcome{}, err
 	}
-	a.meet(r, peer, w.Self, w.Lead)
+	a.handleGreeting(r, peer, w.Self, w.Lead)
 	return conn, in, w, nil
 }
 
@@ -143,8 +142,8 @@ func readFail(body []byte) error {
 	return &failure{f}
 }
 
-// sender writes the messages of several goroutines to one stream. What it holds while it
-// waits for the network is a channel, so that a test's clock can go on meanwhile.
+// sender lets several goroutines write messages to one stream. Its lock is a channel, so that a
+// test's fake clock can advance while a writer waits for the network.
 type sender struct {
 	conn wire.Conn
 	busy chan struct{}
@@ -154,7 +153,7 @@ func newSender(conn net.Conn) *sender {
 	return &sender{conn: wire.Conn{Conn: conn, Stuck: sendTimeout}, busy: make(chan struct{}, 1)}
 }
 
-// send sends a whole message, and fails when the peer does not take it.
+// send writes one message. It fails if the peer stops reading.
 func (s *sender) send(message []byte) error {
 	s.busy <- struct{}{}
 	defer func() { <-s.busy }()
@@ -164,7 +163,7 @@ func (s *sender) send(message []byte) error {
 	return nil
 }
 
-// follower is the near end of a stream that this node has opened.
+// follower is the local end of a stream that this node opened.
 type follower struct {
 	agent   *Agent
 	link    *link
@@ -173,7 +172,7 @@ type follower struct {
 	inbound *exchange.Inbound
 }
 
-// read takes what the peer sends.
+// read handles the peer's messages.
 func (f *follower) read(ctx context.Context) error {
 	for {
 		k, body, err := wire.Read(f.in, wire.MaxMessage)
@@ -197,18 +196,18 @@ func (f *follower) read(ctx context.Context) error {
 	}
 }
 
-// beat takes in what a beat says.
+// beat handles a heartbeat.
 func (f *follower) beat(b beat) {
 	f.agent.stability.learn(b.Stable)
 	f.link.Learn(b.Whole)
 	if offset, news := f.link.learnBeat(b, f.agent.cfg.Now()); news {
-		f.agent.log.Warn("the clocks of this node and of a member are far apart: of edits on both sides of a cut, those of the clock ahead stay; set them by a time server",
+		f.agent.log.Warn("the clocks of this node and of a member are far apart: after a partition, edits from the clock that is ahead win; use a time server",
 			"member", f.link.name, "ahead", offset.Round(time.Second))
 	}
 }
 
-// learnBeat takes in what a beat says of the peer. It returns how far the peer's
-// clock is ahead, and whether the clocks are apart now and were not before.
+// learnBeat records the contents of a heartbeat. It returns how far the peer's clock is ahead, and
+// whether that offset has just become too large.
 func (l *link) learnBeat(b beat, now time.Time) (offset time.Duration, news bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -227,7 +226,7 @@ func (l *link) learnBeat(b beat, now time.Time) (offset time.Duration, news bool
 	return l.offset, news
 }
 
-// probe asks for the time now and then, which also says that this node lives.
+// probe periodically asks for the peer's time. This also shows the peer that this node is alive.
 func (f *follower) probe(ctx context.Context) error {
 	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()

@@ -25,7 +25,7 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// authority signs the certificates of peers.
+// authority is the peer CA.
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -136,7 +136,7 @@ func newMachine(t *testing.T, a *authority, number int, name string) *machine {
 	return m
 }
 
-// start starts the store and the agent, which seeks others.
+// start starts the store and the agent with these seeds.
 func (m *machine) start(seeds ...netip.AddrPort) {
 	m.t.Helper()
 	cfg := m.storeCfg
@@ -206,7 +206,7 @@ func (m *machine) get(key string) string {
 	return string(r.KVs[0].Value)
 }
 
-// alive returns how many members a machine holds alive.
+// alive returns how many members a machine sees as alive.
 func (m *machine) alive() int {
 	n := 0
 	for _, member := range m.agent.Members() {

@@ -10,9 +10,9 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// TestIncarnations: a restarted replica goes on as the one it was when all members
-// have told it what they have of it, and as another one when some are down: they
-// may have more of it than its disk has.
+// A restarted replica keeps its origin if all members have reported which of its changes they have.
+// If some are down, it starts a new origin, because they may have more of its changes than its
+// disk.
 func TestIncarnations(t *testing.T) {
 	a := newAuthority(t)
 	all := make([]*machine, 3)
@@ -81,7 +81,7 @@ func TestIncarnations(t *testing.T) {
 	together(all...)
 }
 
-// boots has the machine boot, which clears what it keeps in memory.
+// boots simulates a reboot, which clears the machine's volatile state.
 func (m *machine) boots() {
 	m.t.Helper()
 	if err := os.Remove(m.storeCfg.RunFile); err != nil {
@@ -89,10 +89,10 @@ func (m *machine) boots() {
 	}
 }
 
-// TestCatchUpWithAPartOfAFrame: the one member that can be asked has changes of this
-// node's that it does not include yet, for what it got of them had not come to its
-// end. The node, whose disk was put back, must not take their names.
-func TestCatchUpWithAPartOfAFrame(t *testing.T) {
+// The only reachable member has received part of a frame of this node's changes, which its version
+// vector does not include yet. The node's disk was rolled back, and it must not reuse the dots of
+// these changes.
+func TestCatchUpWithAPartialFrame(t *testing.T) {
 	a := newAuthority(t)
 	n1, n2 := newMachine(t, a, 1, "n1"), newMachine(t, a, 2, "n2")
 	n1.storeCfg.RunFile = filepath.Join(t.TempDir(), "run")

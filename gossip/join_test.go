@@ -23,8 +23,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// object returns a ConfigMap of about size bytes. Half of what it holds is
-// random text, the rest repeats, as in objects of people's.
+// object returns a ConfigMap of about size bytes. Half of it is random text and the rest repeats,
+// as in real objects.
 func object(rng *rand.Rand, i, size int) []byte {
 	random := make([]byte, size*3/8)
 	for j := range random {
@@ -38,9 +38,8 @@ func object(rng *rand.Rand, i, size int) []byte {
 	return fmt.Appendf(nil, `%s%s"}}`, head, plain[:max(1, size-len(head)-3)])
 }
 
-// TestJoin has an empty node take over a store of MOOT_JOIN objects of 5 KB from
-// another over loopback, TLS and the disk under TMPDIR, and then repair 100
-// differences, and prints what each took.
+// TestJoin copies a store of MOOT_JOIN objects of 5 KB to an empty node, over loopback, TLS and the
+// disk under TMPDIR. It then repairs 100 differences, and prints the cost of both.
 func TestJoin(t *testing.T) {
 	count := 2000
 	if n, err := strconv.Atoi(os.Getenv("MOOT_JOIN")); err == nil && n > 0 {

@@ -8,8 +8,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// TestLargestObjects: whatever one store takes gets to the others, those that both
-// have changed, too.
+// Every object that a store accepts replicates, also if two stores have changed it.
 func TestLargestObjects(t *testing.T) {
 	all := threeMachines(t)
 	large := strings.Repeat("x", store.MaxRequestBytes-1000)

@@ -9,14 +9,13 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// setCard changes what this node tells of itself, and waits until it has been
-// told to some.
-func (a *Agent) setCard(change func(*card)) error {
+// updateMetadata changes this node's serf tags and waits until they have been broadcast.
+func (a *Agent) updateMetadata(change func(*metadata)) error {
 	a.announce.Lock()
 	defer a.announce.Unlock()
 	a.mu.Lock()
-	change(&a.card)
-	tags, r := a.card.tags(), a.running
+	change(&a.metadata)
+	tags, r := a.metadata.tags(), a.running
 	a.mu.Unlock()
 	a.stale.Store(true)
 	a.look.Fire()
@@ -29,11 +28,10 @@ func (a *Agent) setCard(change func(*card)) error {
 	return nil
 }
 
-// Restarting announces that this node will be gone for at most window, and
-// gives up leadership. Nothing is to be moved from it meanwhile. Zero takes the
-// announcement back.
+// Restarting announces that this node will be down for at most window, and gives up leadership. Its
+// pods are not moved during that time. A zero window withdraws the announcement.
 func (a *Agent) Restarting(window time.Duration) error {
-	return a.setCard(func(c *card) {
+	return a.updateMetadata(func(c *metadata) {
 		c.restart = time.Time{}
 		if window > 0 {
 			c.restart = a.cfg.Now().Add(window)
@@ -41,25 +39,24 @@ func (a *Agent) Restarting(window time.Duration) error {
 	})
 }
 
-// Leave hands over and says goodbye: it gives up leadership, waits until a peer
-// has everything this replica has, takes this node off the register, and
-// leaves. Run goes on until its context ends. A node that nobody takes over from
-// stays.
+// Leave takes this node out of the cluster. It gives up leadership, waits until a peer has all of
+// this replica's changes, deletes this node's member record and leaves serf. Run continues until
+// its context ends. If no peer takes over the changes, the node stays a member.
 func (a *Agent) Leave(ctx context.Context) error {
 	r := a.current()
 	if r == nil {
 		return errNotRunning
 	}
-	if err := a.setCard(func(c *card) { c.leaving = true }); err != nil {
-		a.log.Warn("leaving is not announced", "err", err)
+	if err := a.updateMetadata(func(c *metadata) { c.leaving = true }); err != nil {
+		a.log.Warn("cannot announce that this node is leaving", "err", err)
 	}
 	if err := a.handOver(ctx); err != nil {
-		if err := a.setCard(func(c *card) { c.leaving = false }); err != nil {
-			a.log.Warn("staying is not announced", "err", err)
+		if err := a.updateMetadata(func(c *metadata) { c.leaving = false }); err != nil {
+			a.log.Warn("cannot announce that this node stays", "err", err)
 		}
 		return fmt.Errorf("leave: %w", err)
 	}
-	if err := a.cfg.Store.Delete(ctx, membersPrefix+a.cfg.Name); err != nil {
+	if err := a.cfg.Store.Delete(ctx, MembersPrefix+a.cfg.Name); err != nil {
 		return fmt.Errorf("leave: %w", err)
 	}
 	if err := a.handOver(ctx); err != nil {
@@ -71,11 +68,11 @@ func (a *Agent) Leave(ctx context.Context) error {
 	return nil
 }
 
-// handOver waits until some live peer has all that this replica has. It fails
-// when there are members, and none of them is live.
+// handOver waits until a live peer has all of this replica's changes. If there are other members
+// but none is alive, it fails when ctx ends.
 func (a *Agent) handOver(ctx context.Context) error {
 	goal := a.cfg.Store.Vector()
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {
 		alone, behind := a.has(goal)
@@ -90,8 +87,8 @@ func (a *Agent) handOver(ctx context.Context) error {
 	}
 }
 
-// has reports whether a live peer includes goal: then behind is empty. Else it
-// is one that does not. A node without members is alone.
+// has checks whether a live peer includes goal. If so, behind is empty; otherwise it names a peer
+// that does not. alone is true if there are no other members.
 func (a *Agent) has(goal crdt.Vector) (alone bool, behind string) {
 	alone = true
 	for _, m := range a.Members() {
@@ -99,7 +96,7 @@ func (a *Agent) has(goal crdt.Vector) (alone bool, behind string) {
 			continue
 		}
 		alone = false
-		if m.State == StateAlive && a.link(m.Name).knows().Includes(goal) {
+		if m.State == StateAlive && a.link(m.Name).knownVector().Includes(goal) {
 			return false, ""
 		}
 		if behind == "" || m.State == StateAlive {
@@ -109,16 +106,14 @@ func (a *Agent) has(goal crdt.Vector) (alone bool, behind string) {
 	return alone, behind
 }
 
-// ErrLive: the member to be removed is not dead.
+// ErrLive means that the member to be removed is not dead.
 var ErrLive = errors.New("member is alive")
 
-// removeCalls is how often a member is called that is not known to be dead, before
-// it is removed.
+// removeCalls is how many times CheckDead calls a member that is not known to be dead.
 const removeCalls = 3
 
-// CheckDead fails with [ErrLive] for a member that answers. One that was just stopped, and
-// is still expected back, counts as dead when it does not; to find out takes two seconds at
-// most.
+// CheckDead returns [ErrLive] if the member answers. A member that was just stopped and is still
+// expected back counts as dead if it does not answer. The check takes about two seconds at most.
 func (a *Agent) CheckDead(ctx context.Context, name string) error {
 	r := a.current()
 	if r == nil {
@@ -138,14 +133,14 @@ func (a *Agent) CheckDead(ctx context.Context, name string) error {
 	return nil
 }
 
-// Remove takes a member off the list for good. Who calls it has made sure that it is dead, by
-// [Agent.CheckDead], or does not want it any more.
+// Remove removes a member permanently. The caller has either checked with [Agent.CheckDead] that it
+// is dead, or wants to expel it.
 func (a *Agent) Remove(ctx context.Context, name string) error {
 	r := a.current()
 	if r == nil {
 		return errNotRunning
 	}
-	if err := a.cfg.Store.Delete(ctx, membersPrefix+name); err != nil {
+	if err := a.cfg.Store.Delete(ctx, MembersPrefix+name); err != nil {
 		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	if err := r.serf.RemoveFailedNode(name); err != nil {
@@ -156,7 +151,7 @@ func (a *Agent) Remove(ctx context.Context, name string) error {
 	return nil
 }
 
-// answers calls a member a few times.
+// answers reports whether a member answers one of a few calls.
 func (a *Agent) answers(ctx context.Context, r *running, m Member) bool {
 	for range removeCalls {
 		callCtx, cancel := context.WithTimeout(ctx, verifyWithin)
@@ -174,9 +169,8 @@ func (a *Agent) answers(ctx context.Context, r *running, m Member) bool {
 	return false
 }
 
-// SetKeys replaces the gossip keys: the first encrypts, all decrypt. To rotate
-// without a gap, every member first gets the new key beside the old one, then
-// as the first, and then alone.
+// SetKeys replaces the gossip keys: the first encrypts, all decrypt. To rotate without an outage,
+// first add the new key on every member, then move it to the front, then drop the old key.
 func (a *Agent) SetKeys(keys [][]byte) error {
 	if err := validKeys(keys); err != nil {
 		return err

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// limitedLog writes one line a second at most, and says how many it left out.
+// limitedLog writes at most one line per second and reports how many it omitted.
 type limitedLog struct {
 	log *slog.Logger
 
@@ -34,10 +34,9 @@ func (l *limitedLog) write(level slog.Level, msg string, args ...any) {
 	l.log.Log(context.Background(), level, msg, args...)
 }
 
-// places bounds how many handshakes are under way: a few for each address, so
-// that one stranger cannot take all, and many for all strangers together.
-// Known members are not counted among the strangers.
-type places[K comparable] struct {
+// handshakeLimiter limits concurrent handshakes. There is a limit per address, so that one non-member cannot
+// take all slots, and a total limit for non-members. Known members do not count towards the total.
+type handshakeLimiter[K comparable] struct {
 	each, strangers int
 
 	mu    sync.Mutex
@@ -45,8 +44,8 @@ type places[K comparable] struct {
 	total int
 }
 
-// take takes a place for k, and reports false when there is none.
-func (p *places[K]) take(k K, known bool) (release func(), ok bool) {
+// take reserves a slot for k. It returns false if none is free.
+func (p *handshakeLimiter[K]) take(k K, known bool) (release func(), ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.taken[k] >= p.each || !known && p.total >= p.strangers {

@@ -7,62 +7,62 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// link is what this node knows of one peer from the streams between them.
+// link holds the state of the replication streams between this node and one peer.
 type link struct {
 	name string
-	poke func() // the membership loop should look
+	poke func() // wakes the membership loop
 
 	mu sync.Mutex
 
 	// The stream on which this node tails the peer.
-	wanted    bool   // it ought to be there
-	connected bool   // it is
-	behind    bool   // the peer has forgotten deletes that this node never saw
-	broken    bool   // it was, and is not; or the peer refuses connections
-	heard     uint64 // pieces of messages of the peer so far
-	parts     uint64 // with changes of the peer that have been applied
-	waiting   bool   // this node is behind in reading
+	wanted    bool   // the stream should be open
+	connected bool   // the stream is open
+	behind    bool   // the peer has dropped tombstones that this node never saw
+	broken    bool   // the stream was lost, or the peer refuses connections
+	heard     uint64 // counts reads of data from the peer
+	batches   uint64 // counts applied batches of the peer's changes
+	waiting   bool   // this node has paused reading
 	contact   time.Time
 	err       string
 	roundTrip time.Duration
 	offset    time.Duration // the peer's clock minus ours
-	said      seniority     // of itself
+	said      seniority     // as reported by the peer
 	saidAt    time.Time
 
 	// The stream on which the peer tails this node.
 	followers int
 
-	vector   crdt.Vector // what the peer has, as far as known
-	digest   string      // of its content
-	digestOf crdt.Vector // when it had this vector
+	vector   crdt.Vector // the peer's last known version vector
+	digest   string      // of the peer's content
+	digestOf crdt.Vector // the version vector that digest belongs to
 
-	// Of the membership loop.
-	seen   uint64        // heard, when it last looked
-	silent time.Duration // how long it has looked at the same
+	// Used by the membership loop.
+	seen   uint64        // the value of heard at the last check
+	silent time.Duration // how long heard has not changed
 }
 
-// hear notes that something of the peer arrived.
-func (l *link) hear() {
+// recordActivity records that data from the peer has arrived.
+func (l *link) recordActivity() {
 	l.mu.Lock()
 	l.heard++
 	l.contact = time.Now()
 	l.mu.Unlock()
 }
 
-// Applied notes that changes of the peer have been applied.
-func (l *link) Applied(parts uint64) {
+// Applied records that batches of the peer's changes have been applied.
+func (l *link) Applied(batches uint64) {
 	l.mu.Lock()
-	l.parts += parts
+	l.batches += batches
 	l.mu.Unlock()
 }
 
-// fallBehind notes that the peer refuses this node as left behind, and reports whether
-// that is news.
-func (l *link) fallBehind() bool {
+// markBehind records that the peer refuses this node because it is too far behind. It reports
+// whether this is new.
+func (l *link) markBehind() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	news := !l.behind
-	l.behind = true // until it says that it brings changes
+	l.behind = true // until a heartbeat says that the peer sends changes
 	return news
 }
 
@@ -72,14 +72,14 @@ func (l *link) isBehind() bool {
 	return l.behind
 }
 
-// took counts what the peer sent and this node has applied.
-func (l *link) took() uint64 {
+// appliedBatches returns how many of the peer's batches this node has applied.
+func (l *link) appliedBatches() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.parts
+	return l.batches
 }
 
-// Learn notes what the peer has.
+// Learn records that the peer has the changes in v.
 func (l *link) Learn(v crdt.Vector) {
 	if len(v) == 0 {
 		return
@@ -92,41 +92,40 @@ func (l *link) Learn(v crdt.Vector) {
 	l.vector.Join(v)
 }
 
-// knows returns a copy of what the peer is known to have.
-func (l *link) knows() crdt.Vector {
+// knownVector returns a copy of the peer's last known version vector.
+func (l *link) knownVector() crdt.Vector {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.vector.Clone()
 }
 
-// say notes how old the peer says that it is.
-func (l *link) say(s seniority) {
+// setSeniority records the seniority that the peer reported.
+func (l *link) setSeniority(s seniority) {
 	l.mu.Lock()
 	l.said, l.saidAt = s, time.Now()
 	l.mu.Unlock()
 }
 
-// seniority returns how old the peer is, zero when that is not known of the run
-// that has this birth.
-func (l *link) seniority(birth crdt.Stamp, now time.Time) seniority {
+// seniority returns the peer's current seniority. It is zero if the daemon with this start time has
+// not reported one.
+func (l *link) seniority(startTime crdt.Stamp, now time.Time) seniority {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.said.birth != birth {
+	if l.said.startTime != startTime {
 		return seniority{}
 	}
-	return seniority{birth: birth, age: l.said.age + now.Sub(l.saidAt)}
+	return seniority{startTime: startTime, age: l.said.age + now.Sub(l.saidAt)}
 }
 
-// ours returns by this node's clock what a time by the peer's is, as far as the
-// offset is known. Offsets below a second are left alone: they are measured anew
-// all the time.
-func (l *link) ours(t time.Time) time.Time {
+// toLocalTime converts a time from the peer's clock to this node's clock, using the measured offset. It
+// ignores fractions of a second, which change with every measurement.
+func (l *link) toLocalTime(t time.Time) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return t.Add(-l.offset.Truncate(time.Second))
 }
 
-// up notes that the stream to the peer stands.
+// up records that the stream to the peer is open.
 func (l *link) up() {
 	l.mu.Lock()
 	changed := !l.connected
@@ -139,8 +138,8 @@ func (l *link) up() {
 	}
 }
 
-// down notes that the stream ended. Refused by the peer's own words it says
-// nothing about whether the peer lives.
+// down records that the stream has ended. If the peer answered with a refusal, the stream does not
+// count as broken.
 func (l *link) down(err error, answered bool) {
 	l.mu.Lock()
 	l.connected = false
@@ -152,21 +151,21 @@ func (l *link) down(err error, answered bool) {
 	l.poke()
 }
 
-// count notes that the peer opened or closed streams to tail this node.
+// count records that the peer opened or closed streams to tail this node.
 func (l *link) count(delta int) {
 	l.mu.Lock()
 	l.followers += delta
 	l.mu.Unlock()
 }
 
-// streams reports whether there is a stream of either direction.
+// streams reports whether a stream is open in either direction.
 func (l *link) streams() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.connected || l.followers > 0
 }
 
-// want says whether the stream ought to be there.
+// want sets whether the stream should be open.
 func (l *link) want(w bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -176,16 +175,15 @@ func (l *link) want(w bool) {
 	}
 }
 
-// Pause tells that this node reads no further for now, for reasons of its own.
+// Pause records that this node has paused reading, so the silence is not the peer's fault.
 func (l *link) Pause(p bool) {
 	l.mu.Lock()
 	l.waiting = p
 	l.mu.Unlock()
 }
 
-// look returns what the stream says about the peer, elapsed after the last
-// look. Time counts only while this node runs: one that was paused itself does
-// not blame its peers.
+// look returns the stream's evidence about the peer. elapsed is the time since the last check.
+// Silence counts only while this node runs, so a node that was paused does not blame its peers.
 func (l *link) look(elapsed time.Duration) evidence {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -200,10 +198,10 @@ func (l *link) look(elapsed time.Duration) evidence {
 	return evidence{known: l.connected || l.broken, broken: l.broken, silent: l.silent}
 }
 
-// evidence is what a replication stream says about the life of a peer.
+// evidence is what a replication stream shows about a peer's liveness.
 type evidence struct {
 	known  bool // there is, or just was, a stream
 	broken bool // it was reset, or the peer cannot be reached
 	silent time.Duration
-	gone   bool // a call has shown that it is dead, whatever the stream said
+	gone   bool // a direct call has shown that the peer is dead, whatever the stream shows
 }

@@ -7,17 +7,17 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// State is what this node holds of a member.
+// State is a member's state as this node sees it.
 type State string
 
-// The states of a member. Suspect is this node's own view (or a suspicion that
-// is being gossiped); the others are the cluster's.
+// The states of a member. Suspect is this node's local view; the whole cluster agrees on the
+// others.
 const (
 	StateAlive      State = "alive"
-	StateSuspect    State = "suspect"    // silent for now; may be back at once
-	StateRestarting State = "restarting" // announced a restart; until Member.Until nothing moves
+	StateSuspect    State = "suspect"    // silent; may be back at any moment
+	StateRestarting State = "restarting" // announced a restart; its pods stay until Member.Until
 	StateDead       State = "dead"       // declared dead, or never seen since this node started
-	StateLeft       State = "left"       // said goodbye
+	StateLeft       State = "left"       // left the cluster or was removed
 )
 
 // Member is one node of the cluster, this one included, as this node sees it.
@@ -26,26 +26,26 @@ type Member struct {
 	Number  crdt.NodeNumber `json:"number"`
 	Origin  crdt.Origin     `json:"origin"`
 	Birth   crdt.Stamp      `json:"birth"`
-	Addr    netip.AddrPort  `json:"addr"` // of the one port
+	Addr    netip.AddrPort  `json:"addr"` // of the gossip port
 	API     netip.AddrPort  `json:"api"`
 	Version string          `json:"version"`
 	State   State           `json:"state"`
 	Since   time.Time       `json:"since"`          // when State began, by this node's clock
 	Until   time.Time       `json:"until,omitzero"` // end of the announced restart window
-	// Silent, of a suspect or dead member, is since when nothing was heard of it.
+	// Silent is the time since which a suspect or dead member has been silent.
 	Silent time.Time `json:"silent,omitzero"`
 	Self   bool      `json:"self,omitempty"`
 	NoPods bool      `json:"noPods,omitempty"` // its kubelet is down
-	// Unheard, of a dead member: this node has not heard of it since it started.
+	// Unheard is set for a dead member that this node has not seen since it started.
 	Unheard bool `json:"unheard,omitempty"`
-	// History: it can share one history with the others.
+	// History is set if the member's version supports the shared history.
 	History bool `json:"history,omitempty"`
 }
 
-// Live reports whether the member takes part: alive, suspected or restarting.
+// Live reports whether the member is alive, suspect or restarting.
 func (m Member) Live() bool {
 	return m.State == StateAlive || m.State == StateSuspect || m.State == StateRestarting
 }
 
-// Older reports whether the member takes part with a version that cannot share a history.
+// Older reports whether the member is live and runs a version without the shared history.
 func (m Member) Older() bool { return m.Live() && !m.History }

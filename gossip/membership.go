@@ -11,29 +11,29 @@ import (
 )
 
 const (
-	lookEvery     = 100 * time.Millisecond // at the members
-	lookCost      = 500 * time.Microsecond // a member; so long there is no other look after one
-	registerEvery = 500 * time.Millisecond // at most, at the register
+	checkEvery   = 100 * time.Millisecond // interval of the membership loop
+	checkCost    = 500 * time.Microsecond // per member: minimum pause between two reads of serf's list
+	recordsEvery = 500 * time.Millisecond // minimum pause between two reads of the member records
 )
 
-// watchMembers keeps the members up to date, and a stream to each that is to be
-// tailed.
+// watchMembers is the membership loop. It keeps the member list up to date and keeps a stream open
+// to each peer that this node tails.
 func (a *Agent) watchMembers(ctx context.Context, r *running) error {
 	w := membersLoop{
-		agent: a, run: r, follows: make(map[string]*following), register: map[string]registration{}, evidence: map[string]evidence{},
-		calls: make(map[string]*verification), verdicts: make(chan verdict),
+		agent: a, run: r, follows: make(map[string]*following), memberRecords: map[string]MemberRecord{}, evidence: map[string]evidence{},
+		calls: make(map[string]*verification), callResults: make(chan callResult),
 	}
 	a.stale.Store(true)
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	last := time.Now()
 	for {
 		now := time.Now()
-		w.step(ctx, now, min(now.Sub(last), 2*lookEvery))
+		w.step(ctx, now, min(now.Sub(last), 2*checkEvery))
 		last = now
 		look := a.look
 		if now.Before(w.rest) {
-			look = nil // the tick will do
+			look = nil // wait for the next tick
 		}
 		select {
 		case <-ctx.Done():
@@ -41,8 +41,8 @@ func (a *Agent) watchMembers(ctx context.Context, r *running) error {
 			return nil
 		case <-look:
 		case <-tick.C:
-		case v := <-w.verdicts:
-			w.judged(v, time.Now())
+		case v := <-w.callResults:
+			w.recordCallResult(v, time.Now())
 			w.recheck = true
 		case done := <-a.refreshes:
 			a.stale.Store(true)
@@ -53,7 +53,7 @@ func (a *Agent) watchMembers(ctx context.Context, r *running) error {
 	}
 }
 
-// refresh waits until the members have been read anew.
+// refresh waits until the membership loop has re-read the members.
 func (a *Agent) refresh(ctx context.Context) {
 	done := make(chan struct{})
 	select {
@@ -66,24 +66,24 @@ func (a *Agent) refresh(ctx context.Context) {
 	}
 }
 
-// membersLoop is what the membership loop alone knows.
+// membersLoop is the private state of the membership loop.
 type membersLoop struct {
-	agent    *Agent
-	run      *running
-	peers    map[string]peer
-	rest     time.Time // when serf may be read again
-	register map[string]registration
-	read     int64     // the store's revision when the register was read
-	readAt   time.Time // when that was
-	evidence map[string]evidence
-	until    time.Time // when an announced restart is over, the first of them
-	calls    map[string]*verification
-	verdicts chan verdict
-	recheck  bool          // a verdict is in
-	deaf     time.Duration // for how long none of the tailed was heard, as last looked at
-	follows  map[string]*following
-	turn     turn
-	wg       sync.WaitGroup
+	agent         *Agent
+	run           *running
+	peers         map[string]peer
+	rest          time.Time // when serf may be read again
+	memberRecords map[string]MemberRecord
+	read          int64     // the store's revision when the member records were read
+	readAt        time.Time // the time of that read
+	evidence      map[string]evidence
+	until         time.Time // the earliest end of an announced restart
+	calls         map[string]*verification
+	callResults   chan callResult
+	recheck       bool          // the result of a call has arrived
+	allSilent     time.Duration // how long all tailed peers had been silent at the last check
+	follows       map[string]*following
+	peerSelector  peerSelector
+	wg            sync.WaitGroup
 }
 
 // following is the goroutine that tails one peer.
@@ -92,61 +92,60 @@ type following struct {
 	cancel context.CancelFunc
 }
 
-// step looks once.
+// step runs one iteration of the loop.
 func (w *membersLoop) step(ctx context.Context, now time.Time, elapsed time.Duration) {
 	a := w.agent
 	dirty := false
 	if !now.Before(w.rest) && a.stale.Swap(false) {
 		dirty = true
 		w.peers = a.readPeers(w.run.serf)
-		w.rest = now.Add(time.Duration(len(w.peers)) * lookCost)
+		w.rest = now.Add(time.Duration(len(w.peers)) * checkCost)
 	}
-	if w.readRegister(ctx, now) {
+	if w.readMemberRecords(ctx, now) {
 		dirty = true
 	}
 	if w.recheck {
 		w.recheck, dirty = false, true
 	}
-	if w.gather(elapsed) || !w.until.IsZero() && !now.Before(w.until) {
+	if w.collectEvidence(elapsed) || !w.until.IsZero() && !now.Before(w.until) {
 		dirty = true
 	}
 	for _, c := range w.calls {
 		dirty = dirty || c.due(now)
 	}
 	if dirty {
-		doubted, gone := w.verify(ctx, now)
-		w.compute(now, doubted, gone)
+		unconfirmed, gone := w.verify(ctx, now)
+		w.compute(now, unconfirmed, gone)
 	}
-	if dirty || w.turn.due(now) {
+	if dirty || w.peerSelector.due(now) {
 		w.follow(ctx, now)
 	}
 }
 
-// readRegister reads the register again when the store has changed, and reports
-// whether the register has.
-func (w *membersLoop) readRegister(ctx context.Context, now time.Time) bool {
+// readMemberRecords re-reads the member records if the store has changed. It reports whether they
+// differ.
+func (w *membersLoop) readMemberRecords(ctx context.Context, now time.Time) bool {
 	rev := w.agent.cfg.Store.Revision()
-	if rev == w.read || now.Sub(w.readAt) < registerEvery {
+	if rev == w.read || now.Sub(w.readAt) < recordsEvery {
 		return false
 	}
-	register, err := readRegister(ctx, w.agent.cfg.Store)
+	memberRecords, err := readMemberRecords(ctx, w.agent.cfg.Store)
 	if err != nil && ctx.Err() == nil {
-		w.agent.log.Warn("register of members is not readable", "err", err)
+		w.agent.log.Warn("cannot read member records", "err", err)
 	}
-	if register == nil {
+	if memberRecords == nil {
 		return false
 	}
 	w.read, w.readAt = rev, now
-	if maps.Equal(register, w.register) {
+	if maps.EqualFunc(memberRecords, w.memberRecords, sameForMembership) {
 		return false
 	}
-	w.register = register
+	w.memberRecords = memberRecords
 	return true
 }
 
-// gather takes in what the streams say, and reports whether it could change a
-// member's state.
-func (w *membersLoop) gather(elapsed time.Duration) bool {
+// collectEvidence collects the evidence of all streams and reports whether it could change a member's state.
+func (w *membersLoop) collectEvidence(elapsed time.Duration) bool {
 	limits := w.agent.limits()
 	fresh := make(map[string]evidence, len(w.follows))
 	changed := false
@@ -160,25 +159,25 @@ func (w *membersLoop) gather(elapsed time.Duration) bool {
 	}
 	for name, e := range w.evidence {
 		if _, ok := fresh[name]; !ok && e.known {
-			changed = true // what is no longer tailed has lost its alibi
+			changed = true // its stream no longer shows that it is alive
 		}
 	}
 	w.evidence = fresh
 	return changed
 }
 
-// limits are the silences that count.
+// limits returns the silence thresholds.
 func (a *Agent) limits() thresholds {
 	return thresholds{suspect: a.cfg.SuspectAfter, called: 7 * a.cfg.DeadAfter / 10, dead: a.cfg.DeadAfter}
 }
 
-// compute makes the members anew and tells who it may concern. The death of
-// those doubted is not believed yet; those gone are dead, although their streams
-// may have been heard a moment ago.
-func (w *membersLoop) compute(now time.Time, doubted, gone []string) {
+// compute rebuilds the member list and notifies subscribers. The members in unconfirmed do not
+// count as dead yet, although serf reports them as failed. The members in gone are dead, even if
+// their streams were active a moment ago.
+func (w *membersLoop) compute(now time.Time, unconfirmed, gone []string) {
 	a := w.agent
 	heard := maps.Clone(w.evidence)
-	for _, name := range doubted {
+	for _, name := range unconfirmed {
 		heard[name] = evidence{known: true}
 	}
 	for _, name := range gone {
@@ -187,7 +186,7 @@ func (w *membersLoop) compute(now time.Time, doubted, gone []string) {
 		heard[name] = e
 	}
 	a.mu.Lock()
-	v := view{now: now, self: a.self(now), peers: w.peers, register: w.register, evidence: heard, before: a.members, limits: a.limits()}
+	v := view{now: now, self: a.self(now), peers: w.peers, memberRecords: w.memberRecords, evidence: heard, before: a.members, limits: a.limits()}
 	members := v.members()
 	changed := !maps.Equal(members, a.members)
 	for name, m := range members {
@@ -204,7 +203,7 @@ func (w *membersLoop) compute(now time.Time, doubted, gone []string) {
 	}
 	a.failed = make(map[string]bool)
 	for name, p := range w.peers {
-		if p.standing == standingFailed {
+		if p.serfStatus == serfFailed {
 			a.failed[name] = true
 		}
 	}
@@ -222,15 +221,15 @@ func (w *membersLoop) compute(now time.Time, doubted, gone []string) {
 		a.log.Info("leader changed", "leader", leader.Name, "term", a.term)
 	}
 	a.mu.Unlock()
-	a.judgePeers(members)
+	a.reportLivePeers(members)
 	if changed {
 		a.changed.Fire()
 		a.readers.Fire()
 	}
 }
 
-// judgePeers tells the waiting writers which peers are live.
-func (a *Agent) judgePeers(members map[string]Member) {
+// reportLivePeers tells the waiting writers which peers are live.
+func (a *Agent) reportLivePeers(members map[string]Member) {
 	live := make(map[string]bool, len(members))
 	for name, m := range members {
 		live[name] = m.State == StateAlive || m.State == StateRestarting
@@ -238,18 +237,18 @@ func (a *Agent) judgePeers(members map[string]Member) {
 	a.exchange.Acks.Judge(live)
 }
 
-// follow starts and stops the streams to the members that are to be tailed.
+// follow starts and stops streams so that this node tails the selected peers.
 func (w *membersLoop) follow(ctx context.Context, now time.Time) {
 	a := w.agent
 	live := make(map[string]bool, len(w.peers))
 	limits := a.limits()
 	for name, p := range w.peers {
 		e := w.evidence[name]
-		if p.standing == standingAlive || p.standing == standingFailed && e.known && (!e.broken || e.silent < limits.called) {
+		if p.serfStatus == serfAlive || p.serfStatus == serfFailed && e.known && (!e.broken || e.silent < limits.called) {
 			live[name] = true
 		}
 	}
-	want := w.turn.choose(now, a.cfg.Name, live, a.cfg.Mesh, a.cfg.Degree)
+	want := w.peerSelector.choose(now, a.cfg.Name, live, a.cfg.Mesh, a.cfg.Degree)
 	for name, f := range w.follows {
 		if !want[name] {
 			f.cancel()
@@ -272,7 +271,7 @@ func (w *membersLoop) follow(ctx context.Context, now time.Time) {
 	}
 }
 
-// addressOf returns where a member is reached.
+// addressOf returns a member's gossip address.
 func (a *Agent) addressOf(name string) (netip.AddrPort, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -280,7 +279,7 @@ func (a *Agent) addressOf(name string) (netip.AddrPort, bool) {
 	return m.Addr, ok && m.Addr.IsValid()
 }
 
-// knownAddress reports whether a member is known to have an address.
+// knownAddress reports whether addr belongs to a known member.
 func (a *Agent) knownAddress(addr netip.Addr) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

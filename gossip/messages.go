@@ -9,13 +9,13 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// Each member has a stream to each other, or in a large cluster to some. The one that
-// opened it, the caller, says hello; the other answers with a welcome or a fail, and then
-// with beats. What else they send each other is of package exchange.
+// Each member opens a stream to every other member, or to some in a large cluster. The caller sends
+// a hello. The server answers with a welcome or a fail, and then sends heartbeats. Package exchange
+// defines the other messages on the stream.
 const (
 	msgHello   wire.Kind = 1 // caller: who I am
 	msgWelcome wire.Kind = 2 // who I am and what I have
-	msgFail    wire.Kind = 3 // why not; the last message
+	msgFail    wire.Kind = 3 // the reason for a refusal; the last message
 	msgBeat    wire.Kind = 7 // I am alive; answers a probe
 	msgProbe   wire.Kind = 9 // caller: what time is it
 )
@@ -26,27 +26,27 @@ const (
 	maxText     = 4 << 10
 )
 
-// readAges reads the ends of greetings. A peer of before them says nothing of ages,
-// which is as if it had just started.
+// readAges reads the uptimes at the end of a greeting. Older versions do not send them, which
+// counts as having just started.
 func readAges(r *wire.Reader, self, lead *seniority) {
 	if len(r.B) == 0 {
 		return
 	}
-	self.age, lead.birth, lead.age = readAge(r), crdt.Stamp(r.Uint()), readAge(r)
+	self.age, lead.startTime, lead.age = readAge(r), crdt.Stamp(r.Uint()), readAge(r)
 }
 
 func readAge(r *wire.Reader) time.Duration { return time.Duration(min(r.Uint(), math.MaxInt64)) } //nolint:gosec // bounded
 
 func appendAges(w *wire.Writer, self, lead seniority) {
 	w.Uint(uint64(self.age)) //nolint:gosec // not negative
-	w.Uint(uint64(lead.birth))
+	w.Uint(uint64(lead.startTime))
 	w.Uint(uint64(lead.age)) //nolint:gosec // not negative
 }
 
-// What a hello asks for.
+// The modes of a hello.
 const (
-	modeTail = iota + 1 // what the follower lacks, and on
-	modeAsk             // the welcome, no more
+	modeTail = iota + 1 // send the changes that the caller lacks, then new ones
+	modeAsk             // send only the welcome
 )
 
 // hello opens a stream.
@@ -55,7 +55,7 @@ type hello struct {
 	Cluster string
 	Name    string
 	Self    seniority
-	Lead    seniority // of the leader, where the follower knows it
+	Lead    seniority // of the leader, if the caller knows it
 }
 
 func (m *hello) append(w *wire.Writer) {
@@ -63,7 +63,7 @@ func (m *hello) append(w *wire.Writer) {
 	w.Uint(m.Mode)
 	w.Text(m.Cluster)
 	w.Text(m.Name)
-	w.Uint(uint64(m.Self.birth))
+	w.Uint(uint64(m.Self.startTime))
 	appendAges(w, m.Self, m.Lead)
 }
 
@@ -72,7 +72,7 @@ func decodeHello(b []byte) (hello, error) {
 	if v := d.Uint(); v != wireVersion {
 		return hello{}, fmt.Errorf("%w: replication protocol version %d, not %d", wire.ErrMalformed, v, wireVersion)
 	}
-	m := hello{Mode: d.Uint(), Cluster: d.Text(), Name: d.Text(), Self: seniority{birth: crdt.Stamp(d.Uint())}}
+	m := hello{Mode: d.Uint(), Cluster: d.Text(), Name: d.Text(), Self: seniority{startTime: crdt.Stamp(d.Uint())}}
 	readAges(&d, &m.Self, &m.Lead)
 	return m, d.End()
 }
@@ -81,7 +81,7 @@ func decodeHello(b []byte) (hello, error) {
 type welcome struct {
 	Name     string
 	Self     seniority
-	Lead     seniority // of the leader, where the server knows it
+	Lead     seniority // of the leader, if the server knows it
 	Origin   crdt.Origin
 	Revision int64
 	Vector   crdt.Vector
@@ -91,7 +91,7 @@ type welcome struct {
 
 func (m *welcome) append(w *wire.Writer) {
 	w.Text(m.Name)
-	w.Uint(uint64(m.Self.birth))
+	w.Uint(uint64(m.Self.startTime))
 	w.Uint(uint64(m.Origin))
 	w.Int(m.Revision)
 	w.Vector(m.Vector)
@@ -103,11 +103,11 @@ func (m *welcome) append(w *wire.Writer) {
 func decodeWelcome(b []byte) (welcome, error) {
 	d := wire.Reader{B: b}
 	m := welcome{
-		Name: d.Text(), Self: seniority{birth: crdt.Stamp(d.Uint())}, Origin: crdt.Origin(d.Uint()),
+		Name: d.Text(), Self: seniority{startTime: crdt.Stamp(d.Uint())}, Origin: crdt.Origin(d.Uint()),
 		Revision: d.Int(), Vector: d.Vector(), Stable: d.Vector(),
 	}
 	readAges(&d, &m.Self, &m.Lead)
-	if len(d.B) > 0 { // else an older member, which does not say
+	if len(d.B) > 0 { // older versions do not send this
 		m.Beyond = d.Vector()
 	}
 	return m, d.End()
@@ -131,8 +131,8 @@ type fail struct {
 func (m *fail) append(w *wire.Writer) {
 	w.Uint(m.Code)
 	w.Text(m.Text[:min(len(m.Text), maxText)])
-	// Members of an older version compare how many are on either side, and empty a replica
-	// of the smaller one. None that is served from is to do so.
+	// Older versions read the size of the sender's side here, and wipe their replica if their own
+	// side is smaller. Send zero so that they never do.
 	w.Uint(0)
 	w.Text("")
 }
@@ -143,13 +143,13 @@ func decodeFail(b []byte) (fail, error) {
 	return m, d.End()
 }
 
-// beat says that the server lives, answers a probe, and tells what has changed
-// since the last one.
+// beat is a heartbeat. It shows that the server is alive, may answer a probe, and carries what has
+// changed since the last heartbeat.
 type beat struct {
 	Probe  int64 // the follower's time in the probe that this answers, 0 for none
 	Now    int64 // the server's time, Unix nanoseconds
 	Stable crdt.Vector
-	Digest string      // of the server's content, when it is Whole
+	Digest string      // of the server's content at the version vector Whole
 	Whole  crdt.Vector // the server's vector that Digest belongs to
 	Tailed bool        // the follower was not refused
 }
@@ -169,7 +169,7 @@ func decodeBeat(b []byte) (beat, error) {
 	return m, d.End()
 }
 
-// probe has the caller's time.
+// probe carries the caller's time.
 type probe int64
 
 func (p probe) append(w *wire.Writer) { w.Int(int64(p)) }

@@ -29,7 +29,7 @@ func TestClusterMoves(t *testing.T) {
 		for i, n := range c.Nodes {
 			move(n, []string{"10.2.0.1", "10.2.0.2", "10.2.0.3"}[i])
 		}
-		// Each is told where the first is, the first itself too.
+		// All nodes, including the first, get the first node's address as a seed.
 		for _, n := range c.Nodes {
 			if err := n.Start(c.Nodes[0].Addr); err != nil {
 				t.Fatal(err)
@@ -65,9 +65,9 @@ func (p aliasedPort) Dial(ctx context.Context, to netip.AddrPort, name, protocol
 	return p.Port.Dial(ctx, to, name, protocol)
 }
 
-// An address that is given at every start does next to nothing while the cluster is
-// together, even if the member there is known by another.
-func TestSeedOfAMemberInTouch(t *testing.T) {
+// A seed causes almost no traffic while the cluster is connected, even if its member is known by
+// another address.
+func TestSeedOfAConnectedMember(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		n := aliased{Network: c.Net, alias: netip.MustParseAddrPort("10.3.0.1:7443"), to: c.Nodes[0].Addr, dialed: new(atomic.Int32)}
 		c.Config = func(cfg *gossip.Config) { cfg.Network = n }

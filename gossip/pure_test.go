@@ -11,7 +11,9 @@ import (
 )
 
 func TestElect(t *testing.T) {
-	m := func(name string, birth crdt.Stamp, s State) Member { return Member{Name: name, Birth: birth, State: s} }
+	m := func(name string, startTime crdt.Stamp, s State) Member {
+		return Member{Name: name, Birth: startTime, State: s}
+	}
 	for what, c := range map[string]struct {
 		members []Member
 		want    string
@@ -37,36 +39,36 @@ func TestState(t *testing.T) {
 	limits := thresholds{suspect: time.Second, dead: 2 * time.Second}
 	speaks := evidence{known: true}
 	quiet := func(d time.Duration) evidence { return evidence{known: true, silent: d} }
-	window := card{restart: now.Add(time.Minute)}
+	window := metadata{restart: now.Add(time.Minute)}
 	for what, c := range map[string]struct {
-		standing standing
-		card     card
-		evidence evidence
-		want     State
+		serfStatus serfStatus
+		metadata   metadata
+		evidence   evidence
+		want       State
 	}{
-		"serf alone":                 {standing: standingAlive, want: StateAlive},
-		"speaks":                     {standing: standingAlive, evidence: speaks, want: StateAlive},
-		"silent":                     {standing: standingAlive, evidence: quiet(time.Second), want: StateSuspect},
-		"stream reset":               {standing: standingAlive, evidence: evidence{known: true, broken: true}, want: StateSuspect},
-		"failed":                     {standing: standingFailed, want: StateDead},
-		"failed but spoke just now":  {standing: standingFailed, evidence: quiet(time.Second), want: StateSuspect},
-		"failed and silent for long": {standing: standingFailed, evidence: quiet(2 * time.Second), want: StateDead},
-		"left":                       {standing: standingLeft, want: StateLeft},
-		"leaving":                    {standing: standingAlive, card: card{leaving: true}, want: StateLeft},
-		"restarting":                 {standing: standingAlive, card: window, want: StateRestarting},
-		"restarting and gone":        {standing: standingFailed, card: window, want: StateRestarting},
-		"restart took too long":      {standing: standingFailed, card: card{restart: now}, want: StateDead},
-		"unknown to serf":            {standing: standingNone, want: StateDead},
+		"serf alone":                 {serfStatus: serfAlive, want: StateAlive},
+		"speaks":                     {serfStatus: serfAlive, evidence: speaks, want: StateAlive},
+		"silent":                     {serfStatus: serfAlive, evidence: quiet(time.Second), want: StateSuspect},
+		"stream reset":               {serfStatus: serfAlive, evidence: evidence{known: true, broken: true}, want: StateSuspect},
+		"failed":                     {serfStatus: serfFailed, want: StateDead},
+		"failed but spoke just now":  {serfStatus: serfFailed, evidence: quiet(time.Second), want: StateSuspect},
+		"failed and silent for long": {serfStatus: serfFailed, evidence: quiet(2 * time.Second), want: StateDead},
+		"left":                       {serfStatus: serfLeft, want: StateLeft},
+		"leaving":                    {serfStatus: serfAlive, metadata: metadata{leaving: true}, want: StateLeft},
+		"restarting":                 {serfStatus: serfAlive, metadata: window, want: StateRestarting},
+		"restarting and gone":        {serfStatus: serfFailed, metadata: window, want: StateRestarting},
+		"restart took too long":      {serfStatus: serfFailed, metadata: metadata{restart: now}, want: StateDead},
+		"unknown to serf":            {serfStatus: serfUnknown, want: StateDead},
 	} {
-		if got := state(peer{standing: c.standing, card: c.card}, c.evidence, now, limits); got != c.want {
+		if got := state(peer{serfStatus: c.serfStatus, metadata: c.metadata}, c.evidence, now, limits); got != c.want {
 			t.Errorf("%s: %s, want %s", what, got, c.want)
 		}
 	}
 }
 
 func TestTagsRoundTrip(t *testing.T) {
-	c := card{
-		number: 65535, origin: 1<<64 - 1, birth: 1<<63 + 5, version: "v1.22.333-rc.1+build",
+	c := metadata{
+		number: 65535, origin: 1<<64 - 1, startTime: 1<<63 + 5, version: "v1.22.333-rc.1+build",
 		api: netip.MustParseAddrPort("[2001:db8::1]:6443"), restart: time.UnixMilli(1790000000123), leaving: true,
 	}
 	size := 1
@@ -76,10 +78,10 @@ func TestTagsRoundTrip(t *testing.T) {
 	if size > 400 {
 		t.Errorf("tags take %d bytes of 512", size)
 	}
-	if got := readCard(c.tags()); got != c {
+	if got := parseMetadata(c.tags()); got != c {
 		t.Errorf("read %+v, wrote %+v", got, c)
 	}
-	if got := readCard(map[string]string{tagNumber: "zzzzzzzz", tagBirth: "-", tagAPI: "x", tagRestart: "?"}); got != (card{}) {
+	if got := parseMetadata(map[string]string{tagNumber: "zzzzzzzz", tagStartTime: "-", tagAPI: "x", tagRestart: "?"}); got != (metadata{}) {
 		t.Errorf("malformed tags read as %+v", got)
 	}
 }
@@ -95,8 +97,8 @@ func TestCompatible(t *testing.T) {
 	}
 }
 
-// The graph of a large cluster must be connected in the direction in which
-// changes flow, whatever is drawn, and have a small diameter.
+// For any random selection, the graph of a large cluster must be connected in the direction in
+// which changes flow, and have a small diameter.
 func TestGraphIsConnected(t *testing.T) {
 	const n, mesh, degree = 200, 10, 5
 	live := make(map[string]bool, n)
@@ -111,7 +113,7 @@ func TestGraphIsConnected(t *testing.T) {
 				others[o] = true
 			}
 		}
-		var tn turn
+		var tn peerSelector
 		edges[name] = tn.choose(time.Unix(0, 0), name, others, mesh, degree)
 		if len(edges[name]) != degree || edges[name][name] {
 			t.Fatalf("%s tails %v", name, edges[name])
@@ -128,8 +130,8 @@ func TestGraphIsConnected(t *testing.T) {
 	}
 }
 
-// diameterFrom returns how many hops away the farthest is that start reaches,
-// -1 when it does not reach all.
+// diameterFrom returns the number of hops from start to the farthest node, or -1 if a node is
+// unreachable.
 func diameterFrom(start string, edges map[string]map[string]bool) int {
 	dist := map[string]int{start: 0}
 	far := 0
@@ -150,7 +152,7 @@ func diameterFrom(start string, edges map[string]map[string]bool) int {
 
 func TestMeshTailsAll(t *testing.T) {
 	live := map[string]bool{"a": true, "b": true}
-	var tn turn
+	var tn peerSelector
 	if got := tn.choose(time.Unix(0, 0), "c", live, 10, 5); !reflect.DeepEqual(got, live) {
 		t.Errorf("tails %v", got)
 	}
@@ -163,7 +165,7 @@ func TestRestartedMemberIsNoSuspectWhileItsStreamOpens(t *testing.T) {
 	began := time.Unix(1000, 0)
 	v := view{
 		self:     Member{Name: "n1", Self: true},
-		peers:    map[string]peer{"n2": {name: "n2", standing: standingAlive}},
+		peers:    map[string]peer{"n2": {name: "n2", serfStatus: serfAlive}},
 		evidence: map[string]evidence{"n2": {known: true, broken: true}},
 		before:   map[string]Member{"n2": {Name: "n2", State: StateRestarting, Until: began.Add(time.Minute)}},
 		limits:   thresholds{suspect: time.Second, dead: 2 * time.Second},

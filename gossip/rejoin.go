@@ -11,39 +11,39 @@ import (
 )
 
 const (
-	seekEvery   = 250 * time.Millisecond
-	seekFirst   = 500 * time.Millisecond // wait after the first failure
-	seekLast    = 5 * time.Second        // and after many
-	seekSpread  = 10 * time.Millisecond  // for each member sought, so that not all call one at once
-	seekMet     = time.Minute            // wait where a member answered that is not missing
-	readyWithin = 4 * time.Second        // a node that reaches nobody is ready alone
-	seekAtOnce  = 4                      // members sought at once
+	rejoinEvery          = 250 * time.Millisecond
+	rejoinMinDelay       = 500 * time.Millisecond // wait after the first failure
+	rejoinMaxDelay       = 5 * time.Second        // and after many
+	rejoinSpread         = 10 * time.Millisecond  // per address, so that members do not all dial the same one at once
+	rejoinConnectedDelay = time.Minute            // wait after an address turned out to belong to a connected member
+	readyWithin          = 4 * time.Second        // a node that reaches nobody is ready alone
+	rejoinParallel       = 4                      // parallel attempts
 )
 
-// seeker is what is known of one address where a member may be.
-type seeker struct {
+// rejoinTarget is the retry state of one address at which a member may be.
+type rejoinTarget struct {
 	name  string // empty for a seed
 	next  time.Time
 	delay time.Duration
 	busy  bool
-	told  bool // that who answers there is of another cluster
+	told  bool // a warning about another cluster at this address was logged
 }
 
-// rejoin seeks the members that are known and not reached, for ever: that is
-// how a node comes back, and how the two sides of a cut become one again.
+// rejoin keeps dialing known members that are unreachable, and never gives up. This is how a node
+// returns to the cluster and how the two sides of a partition find each other.
 func (a *Agent) rejoin(ctx context.Context, r *running) error {
-	s := seeking{agent: a, run: r, at: make(map[netip.AddrPort]*seeker), done: make(chan attempt)}
+	s := rejoinLoop{agent: a, run: r, at: make(map[netip.AddrPort]*rejoinTarget), done: make(chan attempt)}
 	ctx, cancel := context.WithCancel(ctx)
 	defer s.wg.Wait()
 	defer cancel()
-	tick := time.NewTicker(seekEvery)
+	tick := time.NewTicker(rejoinEvery)
 	defer tick.Stop()
-	a.refresh(ctx) // the register says whom to seek
+	a.refresh(ctx) // load the addresses from the member records
 	s.began = time.Now()
 	for {
 		s.step(ctx, time.Now())
 		if s.first(time.Now()) {
-			a.refresh(ctx) // who was found is known before anyone asks who leads
+			a.refresh(ctx) // list the members found before anyone asks for the leader
 			a.setReady()
 		}
 		select {
@@ -55,11 +55,11 @@ func (a *Agent) rejoin(ctx context.Context, r *running) error {
 			if k, ok := s.at[d.at]; ok {
 				k.busy = false
 				if d.met {
-					k.next = time.Now().Add(seekMet)
+					k.next = time.Now().Add(rejoinConnectedDelay)
 				}
 			}
-		case at := <-r.gate.clash:
-			if err := a.settleClash(ctx, r, at); err != nil {
+		case at := <-r.mergeFilter.nameConflicts:
+			if err := a.resolveNameConflict(ctx, r, at); err != nil {
 				return err
 			}
 		}
@@ -69,17 +69,17 @@ func (a *Agent) rejoin(ctx context.Context, r *running) error {
 	}
 }
 
-// attempt is the outcome of a try.
+// attempt is the outcome of dialing one address.
 type attempt struct {
 	at  netip.AddrPort
-	met bool // a member answers there that this node is in touch with
+	met bool // the address belongs to a member that is already connected
 }
 
-// seeking is what the rejoin loop alone knows.
-type seeking struct {
+// rejoinLoop is the private state of the rejoin loop.
+type rejoinLoop struct {
 	agent *Agent
 	run   *running
-	at    map[netip.AddrPort]*seeker
+	at    map[netip.AddrPort]*rejoinTarget
 	busy  int
 	began time.Time
 	ready bool
@@ -87,9 +87,9 @@ type seeking struct {
 	wg    sync.WaitGroup
 }
 
-// first reports, once, that the first try to reach the cluster is over: a member
-// was reached, or none of those known at first was, or it takes too long.
-func (s *seeking) first(now time.Time) bool {
+// first returns true exactly once, when the first attempt to reach the cluster has ended: a member
+// was reached, every address failed, or the time ran out.
+func (s *rejoinLoop) first(now time.Time) bool {
 	if s.ready {
 		return false
 	}
@@ -103,13 +103,13 @@ func (s *seeking) first(now time.Time) bool {
 	return s.ready
 }
 
-// step starts as many tries as are due and allowed.
-func (s *seeking) step(ctx context.Context, now time.Time) {
-	wanted := s.agent.sought()
+// step starts the attempts that are due, up to the limit.
+func (s *rejoinLoop) step(ctx context.Context, now time.Time) {
+	wanted := s.agent.rejoinAddresses()
 	for at, name := range wanted {
 		k, ok := s.at[at]
 		if !ok {
-			k = &seeker{next: now.Add(rand.N(1 + time.Duration(len(wanted))*seekSpread))}
+			k = &rejoinTarget{next: now.Add(rand.N(1 + time.Duration(len(wanted))*rejoinSpread))}
 			if !s.ready {
 				k.next = now
 			}
@@ -131,16 +131,16 @@ func (s *seeking) step(ctx context.Context, now time.Time) {
 	}
 	rand.Shuffle(len(due), func(i, j int) { due[i], due[j] = due[j], due[i] })
 	for _, at := range due {
-		if s.busy == seekAtOnce {
+		if s.busy == rejoinParallel {
 			return
 		}
 		s.try(ctx, at, now, len(s.at))
 	}
 }
 
-func (s *seeking) try(ctx context.Context, at netip.AddrPort, now time.Time, known int) {
+func (s *rejoinLoop) try(ctx context.Context, at netip.AddrPort, now time.Time, known int) {
 	k := s.at[at]
-	k.delay = min(max(2*k.delay, seekFirst), seekLast*time.Duration(1+known/16))
+	k.delay = min(max(2*k.delay, rejoinMinDelay), rejoinMaxDelay*time.Duration(1+known/16))
 	k.next = now.Add(k.delay/2 + rand.N(k.delay))
 	k.busy = true
 	s.busy++
@@ -149,11 +149,11 @@ func (s *seeking) try(ctx context.Context, at netip.AddrPort, now time.Time, kno
 		met, err := s.agent.join(ctx, s.run, at, name)
 		switch {
 		case err == nil || ctx.Err() != nil:
-		case name == "" && errors.Is(err, errStranger) && !k.told:
-			k.told = true // nobody else looks while it is busy
-			s.agent.log.Warn("members were looked for at a machine that is in another cluster", "addr", at, "err", err)
+		case name == "" && errors.Is(err, errNotMember) && !k.told:
+			k.told = true // nothing else reads k while it is busy
+			s.agent.log.Warn("a seed address belongs to a machine that is in another cluster", "addr", at, "err", err)
 		default:
-			s.agent.log.Debug("member is not reached", "member", name, "addr", at, "err", err)
+			s.agent.log.Debug("cannot reach member", "member", name, "addr", at, "err", err)
 		}
 		select {
 		case s.done <- attempt{at, met}:
@@ -162,22 +162,21 @@ func (s *seeking) try(ctx context.Context, at netip.AddrPort, now time.Time, kno
 	})
 }
 
-// refused ends a first join that the cluster turned down.
-func (s *seeking) refused() error {
-	err := s.run.gate.refusal()
+// refused returns an error if the cluster rejected this node's first join.
+func (s *rejoinLoop) refused() error {
+	err := s.run.mergeFilter.refusal()
 	if err == nil {
 		return nil
 	}
 	if !s.run.joined.Load() {
 		return fmt.Errorf("%w: %w", ErrRefused, err)
 	}
-	s.agent.log.Warn("a member is kept out", "err", err)
+	s.agent.log.Warn("member rejected", "err", err)
 	return nil
 }
 
-// sought returns the addresses to try, with the names of the members there as
-// far as they are known.
-func (a *Agent) sought() map[netip.AddrPort]string {
+// rejoinAddresses returns the addresses to try, with the member names if known.
+func (a *Agent) rejoinAddresses() map[netip.AddrPort]string {
 	out := make(map[netip.AddrPort]string)
 	for _, at := range a.cfg.Seeds() {
 		out[netip.AddrPortFrom(at.Addr().Unmap(), at.Port())] = ""
@@ -185,12 +184,12 @@ func (a *Agent) sought() map[netip.AddrPort]string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, m := range a.members {
-		if a.inTouchLocked(m.Name) {
+		if a.connectedLocked(m.Name) {
 			delete(out, m.Addr)
 		}
 	}
 	for _, m := range a.members {
-		// One that lives and that serf holds dead has to hear of it.
+		// A live member that serf reports as failed must learn of that to refute it.
 		if m.Addr.IsValid() && (m.State == StateDead || m.State == StateRestarting || m.State == StateSuspect && a.failed[m.Name]) {
 			out[m.Addr] = m.Name
 		}
@@ -199,33 +198,33 @@ func (a *Agent) sought() map[netip.AddrPort]string {
 	return out
 }
 
-// inTouchLocked reports whether this node holds a member alive, and serf does.
-func (a *Agent) inTouchLocked(name string) bool {
+// connectedLocked reports whether both this node and serf consider a member alive.
+func (a *Agent) connectedLocked(name string) bool {
 	m := a.members[name]
 	return (m.State == StateAlive || m.State == StateSuspect) && !a.failed[name]
 }
 
-// join tries to become one cluster with the member at an address. It reports met
-// when it is this node or one that it is in touch with, by another address.
+// join tries to join the member at an address. met is true if the address belongs to this node or
+// to a member that is already connected.
 func (a *Agent) join(ctx context.Context, r *running, at netip.AddrPort, name string) (met bool, err error) {
-	// Cheaper than to let serf find out, which tries one address at a time.
+	// Check the address first. That is cheaper than serf's join, which tries one address at a time.
 	w, err := a.askAt(ctx, r, at, name)
 	if err != nil {
 		return false, err
 	}
 	if w.Name == a.cfg.Name {
-		if w.Self.birth != a.birth() {
-			r.gate.suspect(at)
+		if w.Self.startTime != a.startTime() {
+			r.mergeFilter.reportNameConflict(at)
 		}
 		return true, nil
 	}
 	a.mu.Lock()
-	met = a.inTouchLocked(w.Name)
+	met = a.connectedLocked(w.Name)
 	a.mu.Unlock()
 	if met {
 		return true, nil
 	}
-	// Serf takes one at a time anyway; to wait here can be given up.
+	// serf runs one join at a time anyway. Waiting here can be canceled.
 	select {
 	case r.joining <- struct{}{}:
 		defer func() { <-r.joining }()
@@ -239,21 +238,21 @@ func (a *Agent) join(ctx context.Context, r *running, at netip.AddrPort, name st
 	return false, nil
 }
 
-// settleClash finds out whether another daemon with this node's name lives at
-// an address. The older of the two stays.
-func (a *Agent) settleClash(ctx context.Context, r *running, at netip.AddrPort) error {
-	before, origin := a.birth(), a.cfg.Store.Origin() // either may change meanwhile
+// resolveNameConflict checks whether another daemon with this node's name runs at an address. The older of
+// the two stays in the cluster.
+func (a *Agent) resolveNameConflict(ctx context.Context, r *running, at netip.AddrPort) error {
+	before, origin := a.startTime(), a.cfg.Store.Origin() // either may change meanwhile
 	w, err := a.askAt(ctx, r, at, a.cfg.Name)
 	if err != nil {
 		a.log.Debug("nobody else has this node's name", "addr", at, "err", err)
 		return nil
 	}
-	own := a.birth()
+	own := a.startTime()
 	switch {
-	case w.Self.birth >= before && w.Self.birth <= own && (w.Origin == origin || w.Origin == a.cfg.Store.Origin()):
+	case w.Self.startTime >= before && w.Self.startTime <= own && (w.Origin == origin || w.Origin == a.cfg.Store.Origin()):
 		return nil // it is this node, by another address
-	case w.Self.birth > own:
-		a.log.Warn("a younger member has this node's name and is to give way", "addr", at)
+	case w.Self.startTime > own:
+		a.log.Warn("a younger member has this node's name and must leave", "addr", at)
 		return nil
 	}
 	return fmt.Errorf("%w: an older member at %s is named %q", ErrRefused, at, a.cfg.Name)

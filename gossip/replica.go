@@ -11,24 +11,22 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// Replica is what an [Agent] replicates: one node's store, as [Replicate]
-// makes it.
+// Replica is the store that an [Agent] replicates. [Replicate] creates one.
 type Replica interface {
 	exchange.Replica
 
 	// Revision is the newest visible revision.
 	Revision() int64
-	// Beyond says which changes are here, on disk, and not in the vector.
+	// Beyond returns the changes that are on disk but not yet in the version vector.
 	Beyond() crdt.Vector
-	// SetStable says that every member has these changes.
+	// SetStable tells the store that every member has these changes.
 	SetStable(crdt.Vector)
-	// SetAway says whether members are away.
+	// SetAway tells the store whether any members are away.
 	SetAway(store.Away)
 	// Digest is equal for replicas of equal content.
 	Digest() string
-	// Trust says that this replica includes all that its incarnation has written,
-	// as far as any member knows. One whose disk may be an older one begins a new
-	// incarnation otherwise.
+	// Trust tells the store that it has every change of its own origin that any member knows.
+	// Without this call, a store whose disk may have been rolled back starts a new origin.
 	Trust(ctx context.Context) error
 
 	// List returns the values of the keys below prefix. Delete deletes a key.
@@ -36,7 +34,7 @@ type Replica interface {
 	Delete(ctx context.Context, key string) error
 }
 
-// Replicate returns the replica that s is.
+// Replicate returns s as a Replica.
 func Replicate(s *store.Store) Replica { return replica{s} }
 
 type replica struct{ *store.Store }

@@ -14,13 +14,11 @@ import (
 	"github.com/hashicorp/serf/serf"
 )
 
-// How serf is tuned: a death is known within three seconds among 50 members,
-// and a starved machine does not die of it. A member is probed twice a probe
-// interval or so; one that does not answer, directly, through three others or
-// over TCP, is suspected for three intervals times the decimal logarithm of the
-// members, and refutes that when it hears of it. Lifeguard (Dadgar et al.,
-// 2018) is on: a member that is slow itself probes more slowly, and a suspicion
-// that nobody confirms lasts longer.
+// serf is tuned to detect a dead node within three seconds among 50 members, without declaring an
+// overloaded machine dead. A member is probed about twice per probe interval. If it does not answer
+// directly, through three others or over TCP, it is suspect for three intervals times log10 of the
+// member count, and can refute the suspicion in that time. Lifeguard (Dadgar et al., 2018) is on: a
+// slow member probes less often, and a suspicion that nobody confirms lasts longer.
 const (
 	probeInterval  = 300 * time.Millisecond
 	probeTimeout   = 150 * time.Millisecond
@@ -34,17 +32,17 @@ const (
 	dialTimeout    = 2 * time.Second
 	leaveDelay     = 300 * time.Millisecond
 	reclaimAfter   = time.Second    // a dead member's name may come back at another address
-	leftFor        = 24 * time.Hour // members that left are remembered
+	leftFor        = 24 * time.Hour // how long members that left are remembered
 )
 
 // newSerf starts serf on the port of r.
 func (a *Agent) newSerf(r *running) error {
 	a.mu.Lock()
-	tags := a.card.tags()
+	tags := a.metadata.tags()
 	a.mu.Unlock()
 	keyring, err := memberlist.NewKeyring(a.cfg.Keys, a.cfg.Keys[0])
 	if err != nil {
-		return fmt.Errorf("make gossip keyring: %w", err)
+		return fmt.Errorf("create gossip keyring: %w", err)
 	}
 	logger := log.New(&hashiLog{limited: limitedLog{log: a.log}}, "", 0)
 	ml := memberlist.DefaultLANConfig()
@@ -61,7 +59,7 @@ func (a *Agent) newSerf(r *running) error {
 	ml.DeadNodeReclaimTime = reclaimAfter
 	ml.Logger = logger
 
-	g := &gate{self: a.cfg.Name, addr: a.advertise(), version: a.cfg.Version, removed: a.cfg.Removed, clash: make(chan netip.AddrPort, 4)}
+	g := &mergeFilter{self: a.cfg.Name, addr: a.advertise(), version: a.cfg.Version, removed: a.cfg.Removed, nameConflicts: make(chan netip.AddrPort, 4)}
 	cfg := serf.DefaultConfig()
 	cfg.NodeName = a.cfg.Name
 	cfg.Tags = tags
@@ -70,23 +68,23 @@ func (a *Agent) newSerf(r *running) error {
 	cfg.Merge = g
 	cfg.EventCh = a.events
 	cfg.DisableCoordinates = true
-	cfg.EnableNameConflictResolution = false // the gate does it, by age
+	cfg.EnableNameConflictResolution = false // resolveNameConflict does this, by start time
 	cfg.BroadcastTimeout = time.Second
 	cfg.LeavePropagateDelay = leaveDelay
-	cfg.ReconnectInterval = time.Hour // rejoin.go does it, and better
+	cfg.ReconnectInterval = time.Hour // rejoin.go reconnects instead
 	cfg.TombstoneTimeout = leftFor
 	s, err := serf.Create(cfg)
 	if err != nil {
 		return fmt.Errorf("start membership: %w", err)
 	}
-	r.serf, r.gate, r.keyring = s, g, keyring
+	r.serf, r.mergeFilter, r.keyring = s, g, keyring
 	return nil
 }
 
 // label marks the cluster's datagrams and gossip streams.
 func label(cluster string) string { return "moot/" + cluster }
 
-// advertise is where peers reach this node.
+// advertise returns the address at which peers reach this node.
 func (a *Agent) advertise() netip.AddrPort {
 	if a.cfg.Advertise.IsValid() {
 		return a.cfg.Advertise
@@ -94,7 +92,7 @@ func (a *Agent) advertise() netip.AddrPort {
 	return a.cfg.Bind
 }
 
-// readPeers returns serf's members but this node.
+// readPeers returns serf's members except this node.
 func (a *Agent) readPeers(s *serf.Serf) map[string]peer {
 	members := s.Members()
 	out := make(map[string]peer, len(members))
@@ -103,17 +101,17 @@ func (a *Agent) readPeers(s *serf.Serf) map[string]peer {
 			continue
 		}
 		ip, _ := netip.AddrFromSlice(m.Addr)
-		p := peer{name: m.Name, addr: netip.AddrPortFrom(ip.Unmap(), m.Port), card: readCard(m.Tags)}
-		if !p.card.restart.IsZero() {
-			p.card.restart = a.link(m.Name).ours(p.card.restart)
+		p := peer{name: m.Name, addr: netip.AddrPortFrom(ip.Unmap(), m.Port), metadata: parseMetadata(m.Tags)}
+		if !p.metadata.restart.IsZero() {
+			p.metadata.restart = a.link(m.Name).toLocalTime(p.metadata.restart)
 		}
 		switch m.Status {
 		case serf.StatusAlive:
-			p.standing = standingAlive
+			p.serfStatus = serfAlive
 		case serf.StatusFailed:
-			p.standing = standingFailed
+			p.serfStatus = serfFailed
 		case serf.StatusLeaving, serf.StatusLeft:
-			p.standing = standingLeft
+			p.serfStatus = serfLeft
 		default:
 			continue
 		}
@@ -122,21 +120,20 @@ func (a *Agent) readPeers(s *serf.Serf) map[string]peer {
 	return out
 }
 
-// gate keeps out members that cannot be in the cluster with this node.
-type gate struct {
-	self    string
-	addr    netip.AddrPort
-	version string
-	removed func(machine string) bool
-	clash   chan netip.AddrPort // where someone with this node's name may be
-	refused atomic.Pointer[error]
+// mergeFilter is serf's merge delegate. It rejects members that cannot be in a cluster with this node.
+type mergeFilter struct {
+	self          string
+	addr          netip.AddrPort
+	version       string
+	removed       func(machine string) bool
+	nameConflicts chan netip.AddrPort // addresses at which another node may use this node's name
+	refused       atomic.Pointer[error]
 }
 
-// NotifyMerge looks at members that are about to be merged in. It is called
-// with locks of memberlist held.
-func (g *gate) NotifyMerge(members []*serf.Member) error {
-	// One is the member that speaks of itself, or each of a list in turn. Lists as a whole
-	// may have some that are not known yet to be removed.
+// NotifyMerge checks members before serf adds them. memberlist holds its locks during the call.
+func (g *mergeFilter) NotifyMerge(members []*serf.Member) error {
+	// A single member is either announcing itself or is one entry of a list that is checked in
+	// turn. A whole list is not rejected, because its sender may not know of a removal yet.
 	if len(members) == 1 && g.removed(members[0].Tags[tagMachine]) {
 		return fmt.Errorf("member %s: %w", members[0].Name, ErrRemoved)
 	}
@@ -151,29 +148,29 @@ func (g *gate) NotifyMerge(members []*serf.Member) error {
 		if m.Name != g.self || at == g.addr || m.Status == serf.StatusLeft {
 			continue
 		}
-		g.suspect(at)
+		g.reportNameConflict(at)
 	}
 	return nil
 }
 
-// suspect has it looked into whether someone else has this node's name.
-func (g *gate) suspect(at netip.AddrPort) {
+// reportNameConflict asks the rejoin loop to check an address for a node with this node's name.
+func (g *mergeFilter) reportNameConflict(at netip.AddrPort) {
 	select {
-	case g.clash <- at:
+	case g.nameConflicts <- at:
 	default:
 	}
 }
 
-// refusal returns why members were last kept out, and forgets it.
-func (g *gate) refusal() error {
+// refusal returns and clears the reason for the last rejection.
+func (g *mergeFilter) refusal() error {
 	if p := g.refused.Swap(nil); p != nil {
 		return *p
 	}
 	return nil
 }
 
-// hashiLog passes the log lines of serf and memberlist on. While members come
-// and go they complain a lot; a line a second is enough.
+// hashiLog forwards the log lines of serf and memberlist, at most one per second. They log a lot
+// while members come and go.
 type hashiLog struct{ limited limitedLog }
 
 func (h *hashiLog) Write(line []byte) (int, error) {
@@ -189,7 +186,7 @@ func (h *hashiLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// setKeys makes the keyring hold exactly keys, the first to encrypt with.
+// setKeys replaces the keys in the keyring. The first key encrypts.
 func setKeys(ring *memberlist.Keyring, keys [][]byte) error {
 	for _, k := range keys {
 		if err := ring.AddKey(k); err != nil {

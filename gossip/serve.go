@@ -17,14 +17,14 @@ import (
 )
 
 const (
-	followerSilence = 5 * probeEvery
-	streamsMost     = 4 // per member that is to follow a node, for all nodes together
-	refusalsText    = "too many streams"
+	followerSilence    = 5 * probeEvery
+	streamsFactor      = 4 // times the larger of Config.Mesh and Config.Degree limits the streams served
+	tooManyStreamsText = "too many streams"
 )
 
 // serve answers a peer that has opened a stream.
 func (a *Agent) serve(ctx context.Context, s Stream) {
-	defer s.Close() //nolint:errcheck // it is over
+	defer s.Close() //nolint:errcheck // the stream has ended
 	stop := context.AfterFunc(ctx, func() { _ = s.Close() })
 	defer stop()
 	in := &wire.Conn{Conn: s.Conn, Silence: followerSilence}
@@ -34,7 +34,7 @@ func (a *Agent) serve(ctx context.Context, s Stream) {
 	}
 }
 
-// server is the near end of a stream that a peer has opened.
+// server is the local end of a stream that a peer opened.
 type server struct {
 	agent    *Agent
 	out      *sender
@@ -42,7 +42,7 @@ type server struct {
 	peer     string
 	removed  bool // from the cluster
 	outbound *exchange.Outbound
-	stable   crdt.Vector // as the peer was told
+	stable   crdt.Vector // as last sent to the peer
 }
 
 func (v *server) run(ctx context.Context, s Stream) error {
@@ -92,18 +92,18 @@ func (v *server) greet() (hello, error) {
 	case h.Cluster != a.cfg.Cluster:
 		err = &failure{fail{Code: failCluster, Text: "this is another cluster"}}
 	case h.Name != v.peer:
-		err = &failure{fail{Code: failOther, Text: "the name is not that of the certificate"}}
-	case h.Mode == modeTail && !a.room():
-		err = &failure{fail{Code: failBusy, Text: refusalsText}}
+		err = &failure{fail{Code: failOther, Text: "the name does not match the certificate"}}
+	case h.Mode == modeTail && !a.canServeStream():
+		err = &failure{fail{Code: failBusy, Text: tooManyStreamsText}}
 	case h.Mode != modeTail && h.Mode != modeAsk:
 		err = fmt.Errorf("%w: mode %d", wire.ErrMalformed, h.Mode)
 	}
 	if err != nil {
 		return hello{}, v.refuse(err)
 	}
-	a.meet(a.current(), v.peer, h.Self, h.Lead)
+	a.handleGreeting(a.current(), v.peer, h.Self, h.Lead)
 	own, lead := a.seniority()
-	beyond := a.cfg.Store.Beyond() // before the vector, which takes it in
+	beyond := a.cfg.Store.Beyond() // read first: these changes move into the version vector
 	w := welcome{
 		Name: a.cfg.Name, Self: own, Lead: lead, Origin: a.cfg.Store.Origin(),
 		Revision: a.cfg.Store.Revision(), Vector: a.cfg.Store.Vector(), Stable: a.stability.get(), Beyond: beyond,
@@ -112,7 +112,7 @@ func (v *server) greet() (hello, error) {
 	return h, v.out.send(wire.Message(msgWelcome, w.append))
 }
 
-// refuse says why the stream ends, and returns err.
+// refuse sends the peer the reason why the stream ends, and returns err.
 func (v *server) refuse(err error) error {
 	f := fail{Code: failOther, Text: err.Error()}
 	if ours, ok := errors.AsType[*failure](err); ok {
@@ -123,7 +123,7 @@ func (v *server) refuse(err error) error {
 	return errors.Join(err, v.out.send(wire.Message(msgFail, f.append)))
 }
 
-// read takes what the peer sends. One that says nothing for long is gone.
+// read handles the peer's messages. It fails if the peer is silent for too long.
 func (v *server) read(ctx context.Context) error {
 	for {
 		k, body, err := wire.Read(v.in, maxControl)
@@ -146,7 +146,7 @@ func (v *server) read(ctx context.Context) error {
 	}
 }
 
-// beats says that this node lives.
+// beats sends heartbeats.
 func (v *server) beats(ctx context.Context) error {
 	tick := time.NewTicker(v.agent.cfg.Heartbeat)
 	defer tick.Stop()
@@ -165,7 +165,7 @@ func (v *server) beats(ctx context.Context) error {
 func (v *server) beat(probe int64) error {
 	a := v.agent
 	b := beat{Probe: probe, Now: a.cfg.Now().UnixNano(), Tailed: v.outbound.Accepted()}
-	if probe != 0 { // by the one who reads
+	if probe != 0 { // only on the reading goroutine
 		b.Digest, b.Whole = a.digest()
 		if stable := a.stability.get(); !v.stable.Includes(stable) {
 			b.Stable, v.stable = exchange.News(v.stable, stable), stable
@@ -174,8 +174,9 @@ func (v *server) beat(probe int64) error {
 	return v.out.send(wire.Message(msgBeat, b.append))
 }
 
-// relayDelay says how long a change waits for the follower to get it from its
-// origin: that of another live member for a moment, while all tail each other.
+// relayDelay returns how long to delay a change so that the follower can get it directly from its
+// origin. Only changes of other live members are delayed, and only while all members tail each
+// other.
 func (a *Agent) relayDelay() func(crdt.Origin) time.Duration {
 	return func(o crdt.Origin) time.Duration {
 		a.mu.Lock()
@@ -187,8 +188,8 @@ func (a *Agent) relayDelay() func(crdt.Origin) time.Duration {
 	}
 }
 
-// room reports whether another stream may be served.
-func (a *Agent) room() bool {
+// canServeStream reports whether another stream may be served.
+func (a *Agent) canServeStream() bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	streams := 0
@@ -197,5 +198,5 @@ func (a *Agent) room() bool {
 		streams += l.followers
 		l.mu.Unlock()
 	}
-	return streams < streamsMost*max(a.cfg.Mesh, a.cfg.Degree)
+	return streams < streamsFactor*max(a.cfg.Mesh, a.cfg.Degree)
 }

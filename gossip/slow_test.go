@@ -12,8 +12,7 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// narrow is a network on which so many bytes a second get out of each port, by
-// streams.
+// narrow is a network that limits the stream bandwidth of each port.
 type narrow struct {
 	gossip.Network
 	rate int
@@ -83,8 +82,8 @@ func (c *narrowConn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// TestNarrowLink: what takes longer to arrive than a peer may be silent does
-// arrive, and whoever sends it is not held silent meanwhile.
+// A message that takes longer than the silence limit still arrives, and its sender does not count
+// as silent meanwhile.
 func TestNarrowLink(t *testing.T) {
 	inBubble(t, 2, func(t *testing.T, c *simulate.Cluster) {
 		c.Config = func(cfg *gossip.Config) { cfg.Network = &narrow{Network: c.Net, rate: 64 << 10} }

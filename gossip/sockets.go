@@ -13,19 +13,18 @@ import (
 	"time"
 )
 
-// Bounds of the port.
+// Limits of the port.
 const (
-	handshakeTime      = 5 * time.Second
-	handshakesEach     = 16 // under way at once from one address
-	handshakesStranger = 64 // under way at once from all addresses that are no member's
-	packetBuffer       = 1 << 20
+	handshakeTime        = 5 * time.Second
+	handshakesEach       = 16 // concurrent handshakes per address
+	handshakesNonMembers = 64 // concurrent handshakes from all non-members together
+	packetBuffer         = 1 << 20
 )
 
-// sockets is the [Network] of the real world.
+// sockets is the [Network] that uses real sockets.
 type sockets struct{}
 
-// Sockets returns the network that an agent uses when its configuration names
-// none.
+// Sockets returns the default network.
 func Sockets() Network { return sockets{} }
 
 // Open listens on TCP and UDP.
@@ -39,14 +38,14 @@ func (sockets) Open(e Endpoint) (Port, error) {
 		return nil, errors.Join(fmt.Errorf("listen on %s: %w", e.Bind, err), tcp.Close())
 	}
 	if err := udp.SetReadBuffer(packetBuffer); err != nil {
-		e.Log.Debug("receive buffer stays small", "err", err)
+		e.Log.Debug("cannot enlarge the UDP receive buffer", "err", err)
 	}
 	if e.Removed == nil {
 		e.Removed = func(string) bool { return false }
 	}
 	return &socketPort{
 		Endpoint: e, tcp: tcp, udp: udp, server: serverTLS(e.Identity),
-		handshakes: places[netip.Addr]{each: handshakesEach, strangers: handshakesStranger},
+		handshakes: handshakeLimiter[netip.Addr]{each: handshakesEach, strangers: handshakesNonMembers},
 		refusals:   limitedLog{log: e.Log},
 		conns:      make(map[net.Conn]struct{}),
 		done:       make(chan struct{}),
@@ -59,14 +58,14 @@ type socketPort struct {
 	tcp        *net.TCPListener
 	udp        *net.UDPConn
 	server     *tls.Config
-	handshakes places[netip.Addr]
+	handshakes handshakeLimiter[netip.Addr]
 	refusals   limitedLog
 	strangers  atomic.Uint64
 	busy       atomic.Uint64
 	done       chan struct{} // closed by Close
 
 	mu     sync.Mutex
-	conns  map[net.Conn]struct{} // open, of both directions
+	conns  map[net.Conn]struct{} // open connections, incoming and outgoing
 	closed bool
 }
 
@@ -79,8 +78,8 @@ func (p *socketPort) Serve(handle func(Stream)) error {
 			return nil
 		}
 		if err != nil {
-			// Out of descriptors, or the like: it passes, or the daemon is
-			// beyond help anyway.
+			// Probably out of file descriptors. Either that passes, or the daemon cannot work
+			// anyway.
 			p.refusals.write(slog.LevelError, "accept failed", "err", err)
 			if !p.pause() {
 				return nil
@@ -91,7 +90,7 @@ func (p *socketPort) Serve(handle func(Stream)) error {
 		release, ok := p.handshakes.take(from, p.Known(from))
 		if !ok {
 			p.busy.Add(1)
-			p.refusals.write(slog.LevelWarn, "connection refused: too many handshakes under way", "from", from)
+			p.refusals.write(slog.LevelWarn, "connection refused: too many concurrent handshakes", "from", from)
 			_ = raw.Close()
 			continue
 		}
@@ -110,7 +109,7 @@ func (p *socketPort) Serve(handle func(Stream)) error {
 	}
 }
 
-// pause waits a little, and reports false when the port closes meanwhile.
+// pause waits briefly. It returns false if the port is closed meanwhile.
 func (p *socketPort) pause() bool {
 	select {
 	case <-p.done:
@@ -120,7 +119,7 @@ func (p *socketPort) pause() bool {
 	}
 }
 
-// accept shakes hands.
+// accept performs the TLS handshake.
 func (p *socketPort) accept(raw net.Conn) (Stream, error) {
 	conn, err := p.track(raw)
 	if err != nil {
@@ -138,19 +137,19 @@ func (p *socketPort) accept(raw net.Conn) (Stream, error) {
 		_ = conn.Close()
 		return Stream{}, explain(err, asked)
 	}
-	s := Stream{Conn: gathering{c, conn}, Protocol: c.ConnectionState().NegotiatedProtocol}
+	s := Stream{Conn: bufferedConn{c, conn}, Protocol: c.ConnectionState().NegotiatedProtocol}
 	if s.Protocol != ProtocolJoin {
 		s.Peer = peerName(c.ConnectionState())
-		s.Removed = p.Removed(conn.isOf(machineOf(c.ConnectionState())))
+		s.Removed = p.Removed(conn.setMachine(machineOf(c.ConnectionState())))
 	}
 	return s, nil
 }
 
-// errForeignToken is what it means when a machine that asks to join hangs up on
-// seeing this node's certificate.
+// errForeignToken explains why a joining machine aborts the handshake when it sees this node's
+// certificate.
 var errForeignToken = errors.New("a machine that wants to join has a token of another cluster, or one made before the keys were rotated; moot token create makes one")
 
-// explain says what a failed handshake by a protocol is about.
+// explain adds the likely cause to a handshake error.
 func explain(err error, protocol string) error {
 	alert, ok := errors.AsType[*net.OpError](err)
 	if ok && alert.Op == remoteAlert && protocol == ProtocolJoin {
@@ -159,15 +158,14 @@ func explain(err error, protocol string) error {
 	return err
 }
 
-// remoteAlert is the operation that crypto/tls names when the other end ended
-// the handshake.
+// remoteAlert is the Op that crypto/tls reports when the other end aborts the handshake.
 const remoteAlert = "remote error"
 
 func handshake(ctx context.Context, c *tls.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, handshakeTime)
 	defer cancel()
 	if err := c.HandshakeContext(ctx); err != nil {
-		return fmt.Errorf("shake hands: %w", err)
+		return fmt.Errorf("TLS handshake: %w", err)
 	}
 	return nil
 }
@@ -194,11 +192,11 @@ func (p *socketPort) Dial(ctx context.Context, to netip.AddrPort, name, protocol
 		_ = conn.Close()
 		return nil, "", err
 	}
-	if p.Removed(conn.isOf(machineOf(c.ConnectionState()))) { // since it was looked at
+	if p.Removed(conn.setMachine(machineOf(c.ConnectionState()))) { // it may have been removed during the handshake
 		_ = conn.Close()
-		return nil, "", fmt.Errorf("%w: it was removed", errStranger)
+		return nil, "", fmt.Errorf("%w: it was removed", errNotMember)
 	}
-	return gathering{c, conn}, peerName(c.ConnectionState()), nil
+	return bufferedConn{c, conn}, peerName(c.ConnectionState()), nil
 }
 
 func (p *socketPort) ReadPacket(b []byte) (int, netip.AddrPort, error) {
@@ -262,8 +260,8 @@ func (p *socketPort) track(c net.Conn) (*trackedConn, error) {
 	return t, nil
 }
 
-// isOf notes which machine is at the other end.
-func (c *trackedConn) isOf(machine string) string {
+// setMachine records the machine ID of the other end and returns it.
+func (c *trackedConn) setMachine(machine string) string {
 	c.port.mu.Lock()
 	defer c.port.mu.Unlock()
 	c.machine = machine
@@ -273,46 +271,46 @@ func (c *trackedConn) isOf(machine string) string {
 type trackedConn struct {
 	net.Conn
 	port    *socketPort
-	machine string // at the other end, once it is known; under the port's lock
+	machine string // ID of the other end, once known; protected by the port's lock
 
-	flushing atomic.Bool // what was gathered is on its way to the kernel
+	flushing atomic.Bool // the buffer is being written to the socket
 	mu       sync.Mutex
-	gathers  int // calls of gathering.Write under way
+	gathers  int // running calls of bufferedConn.Write
 	gathered *[]byte
 }
 
 const (
-	gatherBytes = 128 << 10 // how much goes to the kernel at once
-	recordBytes = 16 << 10  // what a record of TLS holds
+	gatherBytes = 128 << 10 // size of one write to the socket
+	recordBytes = 16 << 10  // payload of one TLS record
 )
 
 var gatherBuffers = sync.Pool{New: func() any { return new(make([]byte, 0, gatherBytes+recordBytes)) }}
 
-// gathering hands much that is written to the kernel at once. TLS alone would do
-// so in records of 16 KiB, each a system call and a wake of the reader.
-type gathering struct {
+// bufferedConn combines the TLS records of a large write into few socket writes. Otherwise each record
+// of 16 KiB costs a system call and wakes the reader.
+type bufferedConn struct {
 	*tls.Conn
 	under *trackedConn
 }
 
-func (g gathering) Write(b []byte) (int, error) {
+func (g bufferedConn) Write(b []byte) (int, error) {
 	if len(b) <= recordBytes {
 		return g.Conn.Write(b)
 	}
-	g.under.hold()
+	g.under.startBuffering()
 	n, err := g.Conn.Write(b)
-	return n, errors.Join(err, g.under.release())
+	return n, errors.Join(err, g.under.stopBuffering())
 }
 
-// hold begins to hold back what is written.
-func (c *trackedConn) hold() {
+// startBuffering starts to buffer writes.
+func (c *trackedConn) startBuffering() {
 	c.mu.Lock()
 	c.gathers++
 	c.mu.Unlock()
 }
 
-// release lets go of what is held back, unless another holds it as well.
-func (c *trackedConn) release() error {
+// stopBuffering flushes the buffer, unless another writer is still buffering.
+func (c *trackedConn) stopBuffering() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.gathers--; c.gathers > 0 || c.gathered == nil {
@@ -324,9 +322,9 @@ func (c *trackedConn) release() error {
 	return err
 }
 
-// Close closes the connection, at once when the peer does not take what is being
-// written: TLS would wait to tell it.
-func (g gathering) Close() error {
+// Close closes the connection. During a flush it closes the socket directly, because TLS would
+// block on its close alert if the peer does not read.
+func (g bufferedConn) Close() error {
 	if g.under.flushing.Load() {
 		return g.under.Close()
 	}

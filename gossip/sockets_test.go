@@ -33,8 +33,8 @@ func (l *lines) has(text string) bool {
 	return strings.Contains(l.text.String(), text)
 }
 
-// A machine that does not find the cluster of its token hangs up. The member
-// says what that means, not only that it did.
+// A machine whose token is for another cluster aborts the handshake. The member logs the likely
+// cause.
 func TestForeignTokenIsExplained(t *testing.T) {
 	id := &identity{}
 	a := newAuthority(t)
@@ -63,8 +63,8 @@ func TestForeignTokenIsExplained(t *testing.T) {
 	eventually(t, "the member explains", func() bool { return log.has("token of another cluster") })
 }
 
-// A message of any size arrives as it was sent, also one that takes several
-// records of TLS and more than is handed over at once.
+// A message of any size arrives intact, also if it spans several TLS records or exceeds the write
+// buffer.
 func TestMessagesOfAllSizes(t *testing.T) {
 	id := &identity{}
 	a := newAuthority(t)

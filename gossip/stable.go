@@ -11,8 +11,8 @@ import (
 
 const stableEvery = time.Second
 
-// stability holds which changes every member has. That only grows, and once
-// true is true for all: members tell each other.
+// stability holds the stable version vector: the changes that every member has. It only grows and
+// is valid on every node, so members share it.
 type stability struct {
 	mu     sync.Mutex
 	vector crdt.Vector // never changed in place
@@ -24,7 +24,7 @@ func (s *stability) get() crdt.Vector {
 	return s.vector
 }
 
-// learn joins in what is stable.
+// learn adds v to the stable changes.
 func (s *stability) learn(v crdt.Vector) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -36,7 +36,8 @@ func (s *stability) learn(v crdt.Vector) {
 	s.vector = next
 }
 
-// keepStable tells the store what is stable, and the members which incarnation it is.
+// keepStable periodically tells the store which changes are stable, and announces a new origin to
+// the members.
 func (a *Agent) keepStable(ctx context.Context) error {
 	tick := time.NewTicker(stableEvery)
 	defer tick.Stop()
@@ -51,7 +52,7 @@ func (a *Agent) keepStable(ctx context.Context) error {
 		members, known := a.everyMember(ctx)
 		a.cfg.Store.SetAway(away(members, known, time.Now()))
 		if known {
-			a.stability.learn(a.floor(ctx, members))
+			a.stability.learn(a.commonVector(ctx, members))
 		}
 		if stable := a.stability.get(); !told.Includes(stable) {
 			a.cfg.Store.SetStable(stable)
@@ -60,11 +61,10 @@ func (a *Agent) keepStable(ctx context.Context) error {
 	}
 }
 
-// hearAfter is for how long a member that seems dead may still hear of changes, through
-// others.
-const hearAfter = 10 * time.Minute
+// longAwayAfter is how long a member that seems dead may still receive changes through other members.
+const longAwayAfter = 10 * time.Minute
 
-// away says whether some of the other members are. Known says that there are no more.
+// away reports whether any of the other members is away. known is true if the list is complete.
 func away(members []Member, known bool, now time.Time) store.Away {
 	if !known {
 		return store.JustAway
@@ -72,7 +72,7 @@ func away(members []Member, known bool, now time.Time) store.Away {
 	out := store.NobodyAway
 	for _, m := range members {
 		switch {
-		case m.Since.IsZero() || now.Sub(m.Since) < hearAfter: // it may have just come back, too
+		case m.Since.IsZero() || now.Sub(m.Since) < longAwayAfter: // it may have just come back, too
 			return store.JustAway
 		case !m.Live():
 			out = store.LongAway
@@ -81,10 +81,10 @@ func away(members []Member, known bool, now time.Time) store.Away {
 	return out
 }
 
-// floor returns what all known members have, nil when that is not known of all.
-// In a large cluster only the leader finds out, asking those it does not tail,
-// a few at a time.
-func (a *Agent) floor(ctx context.Context, members []Member) crdt.Vector {
+// commonVector returns the changes that all members have, or nil if a member's version vector is unknown.
+// In a large cluster only the leader computes it. It asks the members that it does not tail, a few
+// at a time.
+func (a *Agent) commonVector(ctx context.Context, members []Member) crdt.Vector {
 	a.mu.Lock()
 	leads, sparse := a.leader == a.cfg.Name, a.sparse
 	a.mu.Unlock()
@@ -95,7 +95,7 @@ func (a *Agent) floor(ctx context.Context, members []Member) crdt.Vector {
 	asked := 0
 	for _, m := range members {
 		l := a.link(m.Name)
-		has := l.knows()
+		has := l.knownVector()
 		if leads && m.Live() && asked < askAtOnce && !l.streams() {
 			asked++
 			if w, err := a.ask(ctx, m); err == nil {
@@ -110,31 +110,30 @@ func (a *Agent) floor(ctx context.Context, members []Member) crdt.Vector {
 	return out
 }
 
-// everyMember returns the other members that have not left, also those that are
-// in the register only, as it is now: one that is new here, or is being filled, has
-// heard of no member that is down. It reports false while the register is without
-// this node, for then others may be missing too.
+// everyMember returns the other members that have not left. It reads the member records directly,
+// because a new or still empty node has never seen the members that are down. It returns false
+// while this node's own record is missing, since other records may then be missing too.
 func (a *Agent) everyMember(ctx context.Context) ([]Member, bool) {
-	register, err := readRegister(ctx, a.cfg.Store)
-	if _, ok := register[a.cfg.Name]; err != nil || !ok {
+	memberRecords, err := readMemberRecords(ctx, a.cfg.Store)
+	if _, ok := memberRecords[a.cfg.Name]; err != nil || !ok {
 		return nil, false
 	}
-	delete(register, a.cfg.Name)
+	delete(memberRecords, a.cfg.Name)
 	var all []Member
 	for _, m := range a.Members() {
-		_, registered := register[m.Name]
-		delete(register, m.Name)
+		_, registered := memberRecords[m.Name]
+		delete(memberRecords, m.Name)
 		if !m.Self && (registered || m.State != StateLeft) {
 			all = append(all, m)
 		}
 	}
-	for name := range register {
+	for name := range memberRecords {
 		all = append(all, Member{Name: name, State: StateDead})
 	}
 	return all, true
 }
 
-// lowest takes out of v what w does not include.
+// lowest reduces v to the changes that w also includes.
 func lowest(v, w crdt.Vector) {
 	for o, seq := range v {
 		switch held := w[o]; {

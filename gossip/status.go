@@ -8,7 +8,7 @@ import (
 	"github.com/mootkube/moot/gossip/exchange"
 )
 
-// Status is what one node knows of the cluster, for people and for tests.
+// Status is one node's view of the cluster, for users and tests.
 type Status struct {
 	Self      string         `json:"self"`
 	Cluster   string         `json:"cluster"`
@@ -27,8 +27,8 @@ type Status struct {
 // MemberStatus is a member and the replication between it and this node.
 type MemberStatus struct {
 	Member
-	// Behind counts the changes that the member has, as last heard, and this
-	// node has not; Ahead the opposite.
+	// Behind counts the changes that the member last reported and this node lacks. Ahead counts the
+	// opposite.
 	Behind uint64 `json:"behind"`
 	Ahead  uint64 `json:"ahead"`
 	// Follows: this node tails the member. Followed: the member tails this node.
@@ -37,27 +37,28 @@ type MemberStatus struct {
 	// Acked is the last of this node's revisions that the member has on disk.
 	Acked       int64     `json:"acked,omitempty"`
 	LastContact time.Time `json:"lastContact,omitzero"`
-	Digest      string    `json:"digest,omitempty"` // as last heard
-	// Differs: it had another digest with the same vector. That is a bug.
+	Digest      string    `json:"digest,omitempty"` // as last reported
+	// Differs is set if the member had a different digest at the same version vector. That is a
+	// bug.
 	Differs     bool          `json:"differs,omitempty"`
 	RoundTrip   time.Duration `json:"roundTripNs,omitempty"`
 	ClockOffset time.Duration `json:"clockOffsetNs,omitempty"` // its clock minus this node's
 	OffsetBound time.Duration `json:"offsetBoundNs,omitempty"` // how far the offset may be wrong
-	Error       string        `json:"error,omitempty"`         // why it is not tailed just now
+	Error       string        `json:"error,omitempty"`         // why this node is not tailing the member
 }
 
 // AckCounts count how local writes were acknowledged.
 type AckCounts = exchange.Counts
 
-// RefuseCounts count what was turned away at the port.
+// RefuseCounts counts the traffic that the port rejected.
 type RefuseCounts struct {
 	Strangers uint64 `json:"strangers"` // no or wrong certificate, or no TLS at all
-	Busy      uint64 `json:"busy"`      // too many handshakes under way
-	Packets   uint64 `json:"packets"`   // datagrams that are not the cluster's
+	Busy      uint64 `json:"busy"`      // too many concurrent handshakes
+	Packets   uint64 `json:"packets"`   // datagrams without the cluster's label
 }
 
-// digest returns the digest of the replica and the vector that it belongs to,
-// nothing while both are changing.
+// digest returns the replica's digest and the version vector that it belongs to. It returns nothing
+// if the store keeps changing.
 func (a *Agent) digest() (string, crdt.Vector) {
 	for range 3 {
 		before := a.cfg.Store.Vector()
@@ -69,7 +70,7 @@ func (a *Agent) digest() (string, crdt.Vector) {
 	return "", nil
 }
 
-// Status returns what this node knows of the cluster.
+// Status returns this node's view of the cluster.
 func (a *Agent) Status() Status {
 	digest, vector := a.digest()
 	if vector == nil {
@@ -102,14 +103,14 @@ func (a *Agent) Status() Status {
 	return s
 }
 
-// clocksApart reports whether clocks are so far apart that it should be told: of
-// edits on both sides of a cut, those of the clock ahead stay.
+// clocksApart reports whether a clock offset is large enough for a warning. If both sides of a
+// partition edit an object, the side whose clock is ahead wins.
 func clocksApart(offset time.Duration) bool { return offset.Abs() > 5*time.Minute }
 
 // ClocksApart reports whether the member's clock and this node's are far apart.
 func (s *MemberStatus) ClocksApart() bool { return clocksApart(s.ClockOffset) }
 
-// report adds what the link knows.
+// report fills in s from the link's state.
 func (l *link) report(s *MemberStatus, own crdt.Vector, digest string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -14,7 +14,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// stuck is a replica that has no frame for anyone, as one whose disk hangs.
+// stuck is a replica that never sends a frame, as if its disk hung.
 type stuck struct{ gossip.Replica }
 
 func (stuck) Tail(context.Context, crdt.Vector, bool, func(crdt.Origin) time.Duration) (exchange.Tail, error) {
@@ -49,8 +49,7 @@ func startWithStuck(t *testing.T, c *simulate.Cluster) (stuckOne, other, third *
 	return c.Nodes[0], c.Nodes[1], c.Nodes[2]
 }
 
-// TestStuckPeerKeepsNobodyWaiting: catching up with one peer at a time goes on
-// with the next when the first sends nothing.
+// A node that catches up with one peer at a time moves on if the first sends nothing.
 func TestStuckPeerKeepsNobodyWaiting(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		n1, n2, n3 := startWithStuck(t, c)
@@ -69,8 +68,7 @@ func TestStuckPeerKeepsNobodyWaiting(t *testing.T) {
 	})
 }
 
-// TestBootstrapPassesAStuckPeer: a new replica is filled by another member when
-// one that is asked first has what it does not send.
+// A new replica is filled by another member if the first one asked does not send its changes.
 func TestBootstrapPassesAStuckPeer(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		n1, n2, n3 := startWithStuck(t, c)
@@ -92,14 +90,13 @@ func TestBootstrapPassesAStuckPeer(t *testing.T) {
 	})
 }
 
-// unwilling is a replica that takes no changes in, as one whose clock is behind.
+// unwilling is a replica that rejects all changes, as if its clock were far behind.
 type unwilling struct{ gossip.Replica }
 
 func (unwilling) Apply(context.Context, []*crdt.Record, crdt.Vector) error { return crdt.ErrDrift }
 
-// TestWhatIsNotTakenInIsTold: a node that cannot apply a peer's changes says so,
-// once, and not at every try.
-func TestWhatIsNotTakenInIsTold(t *testing.T) {
+// A node that cannot apply a peer's changes logs that once, not on every attempt.
+func TestApplyFailureIsLoggedOnce(t *testing.T) {
 	inBubble(t, 2, func(t *testing.T, c *simulate.Cluster) {
 		log := &logLines{}
 		n1, n2 := c.Nodes[0], c.Nodes[1]
@@ -111,7 +108,7 @@ func TestWhatIsNotTakenInIsTold(t *testing.T) {
 		start(t, c)
 		put(t, n1, "/registry/pods/p", "x")
 		simulate.Pass(time.Minute)
-		if n := log.matching("changes of a peer are not taken in"); n != 1 {
+		if n := log.matching("cannot apply a peer's changes"); n != 1 {
 			t.Errorf("it was told %d times", n)
 		}
 	})

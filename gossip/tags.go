@@ -10,43 +10,42 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// What members tell each other in serf's tags. All of it together is at most
-// 512 bytes.
+// The keys of the serf tags. All tags together are limited to 512 bytes.
 const (
-	tagNumber  = "n"
-	tagOrigin  = "o"
-	tagBirth   = "b"
-	tagAPI     = "a"
-	tagVersion = "v"
-	tagRestart = "r" // Unix milliseconds at which an announced restart is over
-	tagLeaving = "l"
-	tagNoPods  = "p" // it does not look after pods
-	tagHistory = "t" // it can share one history with the others
-	tagMachine = "m" // the first characters of its machine's name
+	tagNumber    = "n"
+	tagOrigin    = "o"
+	tagStartTime = "b"
+	tagAPI       = "a"
+	tagVersion   = "v"
+	tagRestart   = "r" // Unix milliseconds at which an announced restart is over
+	tagLeaving   = "l"
+	tagNoPods    = "p" // the kubelet is down
+	tagHistory   = "t" // the member supports the shared history
+	tagMachine   = "m" // the first characters of the machine ID
 
 	tagMachineBytes = 16
 )
 
-// card is what a member's tags say.
-type card struct {
-	number  crdt.NodeNumber
-	origin  crdt.Origin
-	birth   crdt.Stamp
-	api     netip.AddrPort
-	version string
-	restart time.Time
-	leaving bool
-	noPods  bool
-	history bool
-	machine string
+// metadata is the content of a member's serf tags.
+type metadata struct {
+	number    crdt.NodeNumber
+	origin    crdt.Origin
+	startTime crdt.Stamp
+	api       netip.AddrPort
+	version   string
+	restart   time.Time
+	leaving   bool
+	noPods    bool
+	history   bool
+	machine   string
 }
 
-func (c card) tags() map[string]string {
+func (c metadata) tags() map[string]string {
 	t := map[string]string{
-		tagNumber:  strconv.FormatUint(uint64(c.number), 36),
-		tagOrigin:  strconv.FormatUint(uint64(c.origin), 36),
-		tagBirth:   strconv.FormatUint(uint64(c.birth), 36),
-		tagVersion: c.version,
+		tagNumber:    strconv.FormatUint(uint64(c.number), 36),
+		tagOrigin:    strconv.FormatUint(uint64(c.origin), 36),
+		tagStartTime: strconv.FormatUint(uint64(c.startTime), 36),
+		tagVersion:   c.version,
 	}
 	if c.api.IsValid() {
 		t[tagAPI] = c.api.String()
@@ -69,8 +68,8 @@ func (c card) tags() map[string]string {
 	return t
 }
 
-// readCard reads a member's tags. What is missing or malformed is left zero.
-func readCard(tags map[string]string) card {
+// parseMetadata parses a member's tags. Missing or malformed values stay zero.
+func parseMetadata(tags map[string]string) metadata {
 	number := func(key string, bits int) uint64 {
 		u, err := strconv.ParseUint(tags[key], 36, bits)
 		if err != nil {
@@ -78,15 +77,15 @@ func readCard(tags map[string]string) card {
 		}
 		return u
 	}
-	c := card{
-		number:  crdt.NodeNumber(number(tagNumber, 16)), //nolint:gosec // parsed as 16 bits
-		origin:  crdt.Origin(number(tagOrigin, 64)),
-		birth:   crdt.Stamp(number(tagBirth, 64)),
-		version: tags[tagVersion],
-		leaving: tags[tagLeaving] != "",
-		noPods:  tags[tagNoPods] != "",
-		history: tags[tagHistory] != "",
-		machine: tags[tagMachine],
+	c := metadata{
+		number:    crdt.NodeNumber(number(tagNumber, 16)), //nolint:gosec // parsed as 16 bits
+		origin:    crdt.Origin(number(tagOrigin, 64)),
+		startTime: crdt.Stamp(number(tagStartTime, 64)),
+		version:   tags[tagVersion],
+		leaving:   tags[tagLeaving] != "",
+		noPods:    tags[tagNoPods] != "",
+		history:   tags[tagHistory] != "",
+		machine:   tags[tagMachine],
 	}
 	if api, err := netip.ParseAddrPort(tags[tagAPI]); err == nil {
 		c.api = api
@@ -97,8 +96,8 @@ func readCard(tags map[string]string) card {
 	return c
 }
 
-// compatible says why a member of version theirs cannot be in one cluster with
-// one of version ours, nil when it can: the major versions must agree.
+// compatible returns an error if the two versions cannot be in one cluster. The major versions must
+// be equal.
 func compatible(ours, theirs string) error {
 	if o, t := major(ours), major(theirs); o != t {
 		return fmt.Errorf("version %q is not compatible with %q", theirs, ours)

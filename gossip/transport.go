@@ -14,24 +14,24 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// labelByte begins a datagram of memberlist that carries a label.
+// labelByte is the first byte of a memberlist datagram that carries a label.
 const labelByte = 244
 
-// maxPacket is the largest datagram there can be.
+// maxPacket is the largest possible datagram.
 const maxPacket = 65535
 
-// transport is memberlist's way to the port. It drops what does not begin with
-// the cluster's label before memberlist sees it, and what memberlist is too
-// busy to take. Until it is met, memberlist hears nothing: members may know this node
-// from before it started, and would hear of a birth from it that is not settled.
+// transport connects memberlist to the port. It drops datagrams that lack the cluster's label, and
+// those that memberlist is too busy to take. It also drops everything until the first greeting with
+// a member. Members may know this node from its previous run, and must not learn its start time
+// before it has been corrected.
 type transport struct {
 	port      Port
 	advertise netip.AddrPort
-	removed   func(netip.Addr) bool // from where nothing is taken
+	removed   func(netip.Addr) bool // datagrams from these addresses are dropped
 	header    []byte                // of each datagram
 	packets   chan *memberlist.Packet
 	streams   chan net.Conn
-	ctx       context.Context // until Shutdown; memberlist knows no contexts
+	ctx       context.Context // ends at Shutdown; memberlist takes no contexts
 	close     func()
 	met       atomic.Bool // a greeting was exchanged with a member
 	foreign   atomic.Uint64
@@ -55,7 +55,7 @@ func newTransport(ctx context.Context, port Port, advertise netip.AddrPort, labe
 	return t
 }
 
-// receive takes datagrams from the port until it is closed.
+// receive reads datagrams from the port until it is closed.
 func (t *transport) receive() error {
 	buf := make([]byte, maxPacket)
 	for {
@@ -82,13 +82,13 @@ func (t *transport) receive() error {
 		select {
 		case t.packets <- p:
 		default:
-			t.dropped.Add(1) // as the network may
+			t.dropped.Add(1) // like packet loss
 		}
 	}
 }
 
-// hand gives an accepted stream to memberlist.
-func (t *transport) hand(c net.Conn) {
+// handToMemberlist passes an accepted stream to memberlist.
+func (t *transport) handToMemberlist(c net.Conn) {
 	if !t.met.Load() {
 		_ = c.Close()
 		return
@@ -138,7 +138,7 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 func (t *transport) StreamCh() <-chan net.Conn           { return t.streams }
 
-// Shutdown stops handing over; the port belongs to the agent.
+// Shutdown stops passing traffic to memberlist. The agent closes the port.
 func (t *transport) Shutdown() error {
 	t.close()
 	return nil

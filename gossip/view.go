@@ -8,31 +8,31 @@ import (
 	"time"
 )
 
-// standing is what serf holds of a member.
-type standing int
+// serfStatus is a member's status according to serf.
+type serfStatus int
 
 const (
-	standingNone standing = iota // serf does not know it
-	standingAlive
-	standingFailed
-	standingLeft
+	serfUnknown serfStatus = iota // serf does not know it
+	serfAlive
+	serfFailed
+	serfLeft
 )
 
 // peer is a member as serf reports it.
 type peer struct {
-	name     string
-	addr     netip.AddrPort
-	card     card
-	standing standing
+	name       string
+	addr       netip.AddrPort
+	metadata   metadata
+	serfStatus serfStatus
 }
 
-// thresholds are the silences that count: for a suspicion, for a death that
-// serf declared and a call confirmed, and for one that serf alone declared.
+// thresholds are durations of silence. After suspect, a peer is suspect. If serf reports it as
+// failed, it is dead after called when a call has failed too, and after dead otherwise.
 type thresholds struct {
 	suspect, called, dead time.Duration
 }
 
-// reached counts the thresholds that a silence is over.
+// reached returns how many thresholds a silence has reached.
 func (t thresholds) reached(silent time.Duration) int {
 	n := 0
 	for _, limit := range []time.Duration{t.suspect, t.called, t.dead} {
@@ -43,21 +43,21 @@ func (t thresholds) reached(silent time.Duration) int {
 	return n
 }
 
-// state decides what a member is, from serf's word, what its stream says, and
-// what it announced. Serf alone can declare death; but while the stream spoke
-// a moment ago the declaration is doubted, because serf's datagrams may be lost
-// where a stream is not.
+// state derives a member's state from serf's status, the stream's evidence and the member's
+// announcements. Silence alone never makes a member dead. A member that serf reports as failed is
+// only suspect while its stream was active a moment ago, because serf's datagrams may be lost where
+// a stream works.
 func state(p peer, e evidence, now time.Time, t thresholds) State {
 	switch {
-	case p.standing == standingNone:
+	case p.serfStatus == serfUnknown:
 		return StateDead
-	case p.standing == standingLeft, p.card.leaving:
+	case p.serfStatus == serfLeft, p.metadata.leaving:
 		return StateLeft
-	case now.Before(p.card.restart):
+	case now.Before(p.metadata.restart):
 		return StateRestarting
 	case e.gone:
 		return StateDead
-	case p.standing == standingFailed:
+	case p.serfStatus == serfFailed:
 		if e.known && e.silent < t.dead {
 			return StateSuspect
 		}
@@ -68,22 +68,22 @@ func state(p peer, e evidence, now time.Time, t thresholds) State {
 	return StateAlive
 }
 
-// view is what the members are computed from.
+// view is the input from which the member list is computed.
 type view struct {
-	now      time.Time
-	self     Member
-	peers    map[string]peer
-	register map[string]registration
-	evidence map[string]evidence
-	before   map[string]Member // as last computed
-	limits   thresholds
+	now           time.Time
+	self          Member
+	peers         map[string]peer
+	memberRecords map[string]MemberRecord
+	evidence      map[string]evidence
+	before        map[string]Member // as last computed
+	limits        thresholds
 }
 
-// members computes all members. Those that left stay on as long as serf, or the
-// one before, remembers them, so that what was theirs can be cleared away.
+// members computes the member list. Members that left stay in it while serf or the previous list
+// has them, so that their objects can be cleaned up.
 func (v view) members() map[string]Member {
 	out := make(map[string]Member, len(v.peers)+1)
-	for name, reg := range v.register {
+	for name, reg := range v.memberRecords {
 		m, ok := v.before[name]
 		if !ok {
 			m = Member{Name: name, Number: reg.Number, Addr: reg.Address, Version: reg.Version, Unheard: true}
@@ -92,15 +92,15 @@ func (v view) members() map[string]Member {
 		out[name] = m
 	}
 	for name, m := range v.before {
-		if _, registered := v.register[name]; !registered && !m.Self {
-			m.State = StateLeft // unless serf knows better, below
+		if _, registered := v.memberRecords[name]; !registered && !m.Self {
+			m.State = StateLeft // serf's status may override this below
 			out[name] = m
 		}
 	}
 	for name, p := range v.peers {
 		m := Member{
-			Name: name, Number: p.card.number, Origin: p.card.origin, Birth: p.card.birth,
-			Addr: p.addr, API: p.card.api, Version: p.card.version, Until: p.card.restart, NoPods: p.card.noPods, History: p.card.history,
+			Name: name, Number: p.metadata.number, Origin: p.metadata.origin, Birth: p.metadata.startTime,
+			Addr: p.addr, API: p.metadata.api, Version: p.metadata.version, Until: p.metadata.restart, NoPods: p.metadata.noPods, History: p.metadata.history,
 		}
 		m.State = state(p, v.evidence[name], v.now, v.limits)
 		if !v.now.Before(m.Until) {
@@ -121,9 +121,9 @@ func (v view) members() map[string]Member {
 	return out
 }
 
-// finishRestart keeps a member that was b before restarting for a moment after serf has heard of
-// its next daemon. The stream to the old one is still broken then, and a suspicion would end the
-// connections that are opening to its pods.
+// finishRestart keeps a member in the restarting state briefly after serf has seen its new daemon.
+// b is the member's previous entry. The stream to the old daemon is still broken then, and a
+// suspicion would abort the connections that are being opened to its pods.
 func (v view) finishRestart(m, b Member) Member {
 	if m.State != StateSuspect || b.State != StateRestarting || !v.now.Before(b.Until) {
 		return m
@@ -135,8 +135,8 @@ func (v view) finishRestart(m, b Member) Member {
 	return m
 }
 
-// silentSince tells since when nothing was heard of a member that was b before.
-// One that announced a restart was not expected to be heard.
+// silentSince returns the time since which a member has been silent. b is its previous entry.
+// Silence during an announced restart does not count.
 func (v view) silentSince(m, b Member) time.Time {
 	isSilent := func(s State) bool { return s == StateSuspect || s == StateDead }
 	switch {

@@ -13,8 +13,8 @@ import (
 
 const tenYears = 10 * 365 * 24 * time.Hour
 
-// wrongAtStart makes the clock of one node wrong by so much when it starts. Until
-// it is put right after a while, if ever, it goes on from there.
+// wrongAtStart gives one node's clock an offset at startup. The offset stays until it is corrected
+// after a delay, if ever.
 func wrongAtStart(c *simulate.Cluster, name string, by, after time.Duration) {
 	c.Config = func(cfg *gossip.Config) {
 		if cfg.Name != name {
@@ -60,10 +60,9 @@ func lead(t *testing.T, c *simulate.Cluster, names ...string) {
 	}
 }
 
-// TestClockOfThePastTakesNoLead: a node whose clock is years in the past when it
-// starts is the youngest all the same, also when the clock has been put right before
-// it reaches anybody. Nobody sees it lead, not for a moment.
-func TestClockOfThePastTakesNoLead(t *testing.T) {
+// A node that starts with a clock years in the past is still the youngest, even if the clock is
+// corrected before it reaches any member. No node ever sees it as the leader.
+func TestClockInThePastDoesNotLead(t *testing.T) {
 	for what, after := range map[string]time.Duration{"wrong for good": tenYears, "put right in time": time.Second} {
 		t.Run(what, func(t *testing.T) {
 			inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
@@ -97,10 +96,9 @@ func TestClockOfThePastTakesNoLead(t *testing.T) {
 	}
 }
 
-// TestClockOfThePastAlone: a node that has run alone for long, with a clock of the
-// past, gets its place among the others by the time that it has run, whichever
-// side finds the other, and though the first that it meets is younger.
-func TestClockOfThePastAlone(t *testing.T) {
+// A node that has long run alone with a clock in the past is ranked by its uptime. It does not
+// matter which side finds the other, or that the first member it meets is younger.
+func TestClockInThePastAlone(t *testing.T) {
 	for what, seeks := range map[string]bool{"it seeks the others": true, "it is sought": false} {
 		t.Run(what, func(t *testing.T) {
 			inBubble(t, 4, func(t *testing.T, c *simulate.Cluster) {
@@ -140,9 +138,9 @@ func TestClockOfThePastAlone(t *testing.T) {
 	}
 }
 
-// TestClockOfTheFuture: neither does a clock of the future make a node younger than
-// those that start after it, nor does it move those before.
-func TestClockOfTheFuture(t *testing.T) {
+// A clock in the future does not make a node younger than nodes that start later, and does not
+// affect those that started earlier.
+func TestClockInTheFuture(t *testing.T) {
 	inBubble(t, 4, func(t *testing.T, c *simulate.Cluster) {
 		wrongAtStart(c, "n2", tenYears, tenYears)
 		births := map[string]crdt.Stamp{}
@@ -167,9 +165,8 @@ func TestClockOfTheFuture(t *testing.T) {
 	})
 }
 
-// TestClockOfThePastAndOneName: a node whose clock is in the past when it starts does
-// not push out the one whose name it has.
-func TestClockOfThePastAndOneName(t *testing.T) {
+// A node that starts with a clock in the past does not displace the member with the same name.
+func TestClockInThePastWithTheSameName(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
 		simulate.Pass(10 * time.Second)
@@ -195,9 +192,9 @@ func TestClockOfThePastAndOneName(t *testing.T) {
 	})
 }
 
-// TestClockOfThePastAndRestarts: members that take a restarted daemon for the one
-// before do not hear of its birth before it is settled.
-func TestClockOfThePastAndRestarts(t *testing.T) {
+// Members that still know a restarted daemon from its previous run do not learn its start time
+// before it is corrected.
+func TestClockInThePastAndRestarts(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		c.Net.Latency = 50 * time.Millisecond
 		start(t, c)

@@ -13,7 +13,7 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// Dialer asks a member to let this machine in.
+// Dialer asks a member to admit this machine.
 type Dialer struct {
 	Token   Token
 	Request Request // Protocol, Token and Time are filled in
@@ -23,25 +23,24 @@ type Dialer struct {
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 }
 
-// Errors a caller branches on, beside [*Refusal].
+// Errors that callers check for, in addition to [*Refusal].
 var (
-	// ErrUnreachable: nobody answered; trying again may help.
+	// ErrUnreachable means that no member answered. A retry may help.
 	ErrUnreachable = errors.New("no member answers there")
-	// ErrNotTheCluster: who answered is not of the cluster the token is for.
-	// The secret was not sent.
+	// ErrNotTheCluster means that the other end is not in the token's cluster. The secret was not
+	// sent.
 	ErrNotTheCluster = errors.New("not a member of the cluster that the token is for")
 )
 
-// Temporary reports whether what [Dialer.Do] returned may be gone at the next
-// try with no one doing anything about it.
+// Temporary reports whether an error from [Dialer.Do] may go away by itself, so that a retry makes
+// sense.
 func Temporary(err error) bool {
 	refusal, ok := errors.AsType[*Refusal](err)
 	return errors.Is(err, ErrUnreachable) || ok && (refusal.Reason == ReasonBusy || refusal.Reason == ReasonInternal)
 }
 
-// Do shakes hands with the member at address, host:port, once. It returns
-// [ErrUnreachable], [ErrNotTheCluster] or a [*Refusal] when that is what
-// happened. Asking again after a crash is safe.
+// Do performs one join handshake with the member at address (host:port). The error may wrap
+// [ErrUnreachable], [ErrNotTheCluster] or a [*Refusal]. It is safe to repeat after a crash.
 func (d *Dialer) Do(ctx context.Context, address string) (*Grant, error) {
 	ctx, cancel := context.WithTimeout(ctx, HandshakeWithin)
 	defer cancel()
@@ -58,18 +57,18 @@ func (d *Dialer) Do(ctx context.Context, address string) (*Grant, error) {
 	defer raw.Close() //nolint:errcheck // all has been read, or its error returned
 	stop := context.AfterFunc(ctx, func() { _ = raw.Close() })
 	defer stop()
-	grant, err := d.shake(ctx, raw)
+	grant, err := d.handshake(ctx, raw)
 	if err != nil {
 		return nil, fmt.Errorf("join at %s: %w", address, err)
 	}
 	return grant, nil
 }
 
-func (d *Dialer) shake(ctx context.Context, raw net.Conn) (*Grant, error) {
+func (d *Dialer) handshake(ctx context.Context, raw net.Conn) (*Grant, error) {
 	conn := tls.Client(raw, &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{Protocol},
-		// The authority is known by the token's pin alone, and members'
-		// certificates carry names, not addresses: VerifyConnection checks both.
+		// Only the token's pin identifies the CA, and member certificates carry names instead of
+		// addresses. VerifyConnection does the verification.
 		InsecureSkipVerify: true, //nolint:gosec // see VerifyConnection
 		VerifyConnection:   func(s tls.ConnectionState) error { return verifyMember(s.PeerCertificates, d.Token.Pin) },
 	})
@@ -95,14 +94,14 @@ func (d *Dialer) shake(ctx context.Context, raw net.Conn) (*Grant, error) {
 			err = sendErr
 		}
 		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			err = errors.New("the member hung up; it may be busy with others: try again")
+			err = errors.New("the member closed the connection; it may be busy, try again")
 		}
 		return nil, fmt.Errorf("%w: %w", ErrUnreachable, err)
 	}
 	return d.accept(a, now())
 }
 
-// accept checks what a member answered.
+// accept validates a member's answer.
 func (d *Dialer) accept(a answer, now time.Time) (*Grant, error) {
 	switch {
 	case a.Refusal != nil:
@@ -124,16 +123,16 @@ func (d *Dialer) accept(a answer, now time.Time) (*Grant, error) {
 	return g, nil
 }
 
-// verifyMember checks that the chain ends in the authority of the pin. The
-// certificate's period is not looked at: this machine's clock may be wrong, and
-// the answer to a wrong clock is the member's refusal, which names both.
+// verifyMember checks that the chain ends in the pinned CA. It ignores the validity period, because
+// this machine's clock may be wrong. The member then refuses with a clearer message that shows both
+// clocks.
 func verifyMember(chain []*x509.Certificate, pin string) error {
 	if len(chain) < 2 {
-		return fmt.Errorf("%w: it shows no authority", ErrNotTheCluster)
+		return fmt.Errorf("%w: it sent no CA certificate", ErrNotTheCluster)
 	}
 	authority := chain[len(chain)-1]
 	if pki.Pin(authority) != pin {
-		return fmt.Errorf("%w: another cluster's, or its keys were rotated since; make a token with `moot token create` on it", ErrNotTheCluster)
+		return fmt.Errorf("%w: it is in another cluster, or its keys were rotated since; create a token with `moot token create` on it", ErrNotTheCluster)
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(authority)

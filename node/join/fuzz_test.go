@@ -38,8 +38,7 @@ func FuzzReadMessage(f *testing.F) {
 	})
 }
 
-// FuzzServe gives the member what a stranger may send: it neither breaks nor
-// lets it in.
+// FuzzServe sends arbitrary requests. The member must neither crash nor admit the sender.
 func FuzzServe(f *testing.F) {
 	f.Add([]byte{0, 0, 0, 2, '{', '}'})
 	f.Add([]byte("\x00\x00\x00\x49" + `{"protocol":1,"token":"0011223344.00112233445566778899aabbccddeeff","name":1}`))

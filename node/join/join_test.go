@@ -99,7 +99,7 @@ func mustPin(t *testing.T, i *pki.PeerIdentity) string {
 
 func wantNoSecrets(t *testing.T, m *member, token Token) {
 	t.Helper()
-	result, err := m.store.Range(t.Context(), below("/moot/"))
+	result, err := m.store.Range(t.Context(), prefixRange("/moot/"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,8 +115,7 @@ func wantNoSecrets(t *testing.T, m *member, token Token) {
 	}
 }
 
-// Each refusal is said in the same words on both sides, and leaves no member
-// behind.
+// Both sides report a refusal with the same text, and no member record is left behind.
 func TestRefusals(t *testing.T) {
 	tests := map[string]struct {
 		member func(*member)
@@ -158,9 +157,9 @@ func TestRefusals(t *testing.T) {
 			},
 			reason: ReasonClock, says: []string{"ahead of", "set the clocks"},
 		},
-		"name of a living member": {
+		"name of a live member": {
 			dialer: func(_ *member, d *Dialer) { d.Request.Name = "n1" },
-			reason: ReasonName, says: []string{"living member at 192.0.2.1:7443 is named n1", "--node-name"},
+			reason: ReasonName, says: []string{"live member at 192.0.2.1:7443 is named n1", "--node-name"},
 		},
 		"name of a dead member": {
 			member: func(m *member) { m.live = nil },
@@ -171,13 +170,13 @@ func TestRefusals(t *testing.T) {
 			dialer: func(_ *member, d *Dialer) { d.Request.Name = "No_Name" },
 			reason: ReasonName, says: []string{"cannot be a node's name"},
 		},
-		"address of a living member": {
+		"address of a live member": {
 			dialer: func(_ *member, d *Dialer) { d.Request.Address = netip.MustParseAddrPort("192.0.2.1:7443") },
-			reason: ReasonAddress, says: []string{"living member n1 has the address"},
+			reason: ReasonAddress, says: []string{"live member n1 has the address"},
 		},
 		"no address": {
 			dialer: func(_ *member, d *Dialer) { d.Request.Address = netip.MustParseAddrPort("127.0.0.1:7443") },
-			reason: ReasonAddress, says: []string{"no address that members could reach"},
+			reason: ReasonAddress, says: []string{"not an address that members can reach"},
 		},
 		"other cluster's data directory": {
 			dialer: func(_ *member, d *Dialer) { d.Request.Cluster = "0011223344" },
@@ -244,7 +243,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// The machine sends its secret to none but the cluster of its token.
+// The machine sends its secret only to the cluster of its token.
 func TestOtherClusterGetsNoSecret(t *testing.T) {
 	m, other := newMember(t), newMember(t)
 	other.serve()
@@ -253,14 +252,13 @@ func TestOtherClusterGetsNoSecret(t *testing.T) {
 		t.Fatalf("error %v", err)
 	}
 	other.stop()
-	if !strings.Contains(err.Error(), "another cluster's") || !strings.Contains(other.log.String(), "token is not this cluster's") {
+	if !strings.Contains(err.Error(), "in another cluster") || !strings.Contains(other.log.String(), "token is not this cluster's") {
 		t.Errorf("error %v; log:\n%s", err, other.log)
 	}
 }
 
-// A certificate of the pinned authority in the chain proves nothing unless the
-// member's own is signed by it.
-func TestBorrowedAuthority(t *testing.T) {
+// The pinned CA in the chain proves nothing unless it has signed the member's certificate.
+func TestPinnedCAMustHaveSignedTheMember(t *testing.T) {
 	m, other := newMember(t), newMember(t)
 	mine, _, err := m.identity.TLS()
 	if err != nil {
@@ -279,7 +277,7 @@ func TestBorrowedAuthority(t *testing.T) {
 			_ = tls.Server(server, &tls.Config{MinVersion: tls.VersionTLS13, NextProtos: []string{Protocol}, Certificates: []tls.Certificate{forged}}).Handshake()
 			_ = server.Close()
 		}()
-		_, err := m.dialer(m.token(0)).shake(t.Context(), client)
+		_, err := m.dialer(m.token(0)).handshake(t.Context(), client)
 		return err
 	}()
 	if !errors.Is(err, ErrNotTheCluster) {
@@ -295,7 +293,7 @@ func TestNobodyThere(t *testing.T) {
 	}
 }
 
-func TestRejoinOfALivingMember(t *testing.T) {
+func TestRejoinOfALiveMember(t *testing.T) {
 	m := newMember(t)
 	m.serve()
 	d := m.dialer(m.token(0))
@@ -309,7 +307,7 @@ func TestRejoinOfALivingMember(t *testing.T) {
 	}
 	// A copy of its data directory elsewhere.
 	d.Request.Address = netip.MustParseAddrPort("192.0.2.3:7443")
-	if _, err := d.Do(t.Context(), m.address); err == nil || !strings.Contains(err.Error(), "living member") {
+	if _, err := d.Do(t.Context(), m.address); err == nil || !strings.Contains(err.Error(), "live member") {
 		t.Errorf("a copy: %v", err)
 	}
 	// Once dead and gone, the same machine may come back elsewhere.
@@ -319,8 +317,8 @@ func TestRejoinOfALivingMember(t *testing.T) {
 	}
 }
 
-// Who sees a member's word that it has taken the next stage of a rotation has to
-// see the machines that have the keys of the one before from it.
+// Any node that sees a member's confirmation of a rotation stage must also see the machines that
+// got the previous stage's keys from that member.
 func TestRegisteredBeforeItGetsKeys(t *testing.T) {
 	m := newMember(t)
 	read := m.cfg.Material
@@ -337,10 +335,10 @@ func TestRegisteredBeforeItGetsKeys(t *testing.T) {
 	}
 }
 
-// A machine that was let in and stopped before it kept what it was given is
-// waited for as a member; when the others have gone on to the new authority
-// meanwhile, it takes its joining up with a token made since.
-func TestJoiningIsTakenUpDuringARotation(t *testing.T) {
+// A machine that was admitted but stopped before it stored its grant counts as a member, so the
+// rotation waits for it. If the others have switched to the new CA meanwhile, it resumes its join
+// with a new token.
+func TestJoinResumesDuringARotation(t *testing.T) {
 	m := newMember(t)
 	m.serve()
 	old := m.token(0)
@@ -391,14 +389,14 @@ func TestTooManyAttempts(t *testing.T) {
 	good := m.dialer(m.token(0))
 	bad := m.dialer(good.Token)
 	bad.Token.Secret = Secret(strings.Repeat("0", 2*secretBytes))
-	for i := range attemptsAtOnce {
+	for i := range attemptBurst {
 		if _, err := bad.Do(t.Context(), m.address); err == nil {
 			t.Fatalf("attempt %d was granted", i)
 		}
 	}
 	_, err := good.Do(t.Context(), m.address)
 	if refusal, ok := errors.AsType[*Refusal](err); !ok || refusal.Reason != ReasonBusy || !Temporary(err) {
-		t.Errorf("after %d attempts: %v", attemptsAtOnce, err)
+		t.Errorf("after %d attempts: %v", attemptBurst, err)
 	}
 	// The member's clock stands still: one line in all of this second.
 	if lines := strings.Count(m.log.String(), "\n"); lines != 1 {

@@ -6,20 +6,20 @@ import (
 )
 
 const (
-	attemptsAtOnce  = 10              // from one address
-	attemptEvery    = 2 * time.Second // after these
-	limitedSources  = 1024            // remembered; one more forgets those that have waited
-	sourceForgotten = attemptsAtOnce * attemptEvery
+	attemptBurst = 10              // burst per address
+	attemptEvery = 2 * time.Second // rate after the burst
+	maxSources   = 1024            // at this size, idle sources are dropped; if none is idle, new ones are refused
+	burstWindow  = attemptBurst * attemptEvery
 )
 
-// limiter bounds attempts to join by source: a 128-bit secret cannot be
-// guessed, but work and log lines can be caused.
+// limiter limits join attempts per source address. Nobody can guess a 128-bit secret, but attempts
+// cause work and log lines.
 type limiter struct {
 	mu      sync.Mutex
 	sources map[string]bucket
 }
 
-// bucket holds the time up to which a source's attempts are used.
+// bucket holds the time until which a source has used up its attempts.
 type bucket struct{ until time.Time }
 
 func newLimiter() *limiter { return &limiter{sources: map[string]bucket{}} }
@@ -28,13 +28,13 @@ func (l *limiter) allow(source string, now time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	b, known := l.sources[source]
-	if !known && len(l.sources) >= limitedSources && !l.forget(now) {
+	if !known && len(l.sources) >= maxSources && !l.forget(now) {
 		return false
 	}
 	if b.until.Before(now) {
 		b.until = now
 	}
-	if b.until.Sub(now) >= sourceForgotten {
+	if b.until.Sub(now) >= burstWindow {
 		return false
 	}
 	b.until = b.until.Add(attemptEvery)
@@ -42,17 +42,17 @@ func (l *limiter) allow(source string, now time.Time) bool {
 	return true
 }
 
-// forget drops the sources that may start afresh.
+// forget drops the sources whose limit has reset. It reports whether there is room for another.
 func (l *limiter) forget(now time.Time) bool {
 	for source, b := range l.sources {
 		if !b.until.After(now) {
 			delete(l.sources, source)
 		}
 	}
-	return len(l.sources) < limitedSources
+	return len(l.sources) < maxSources
 }
 
-// throttle lets one thing through in a while and counts the rest.
+// throttle allows one event per interval and counts the others.
 type throttle struct {
 	every time.Duration
 

@@ -13,11 +13,11 @@ import (
 	"github.com/mootkube/moot/node/atomicfile"
 )
 
-// machineFile holds the secret by which the register knows a data directory
-// again: who asks to join by a name that is registered must have it.
+// machineFile holds the secret that identifies a data directory. A machine needs it to join again
+// under a name that already has a member record.
 const machineFile = "machine"
 
-// Machine returns the secret of a data directory, drawn on the first call.
+// Machine returns the secret of a data directory. The first call generates it.
 func Machine(dataDir string) (Secret, error) {
 	path := filepath.Join(dataDir, machineFile)
 	data, err := os.ReadFile(path)
@@ -33,11 +33,11 @@ func Machine(dataDir string) (Secret, error) {
 	}
 	random := make([]byte, secretBytes)
 	if _, err := rand.Read(random); err != nil {
-		return "", fmt.Errorf("draw the machine's secret: %w", err)
+		return "", fmt.Errorf("generate the machine's secret: %w", err)
 	}
 	secret := hex.EncodeToString(random)
 	if err := atomicfile.Write(path, []byte(secret+"\n"), 0o600); err != nil {
-		return "", fmt.Errorf("keep the machine's secret: %w", err)
+		return "", fmt.Errorf("store the machine's secret: %w", err)
 	}
 	return Secret(secret), nil
 }

@@ -19,43 +19,42 @@ import (
 const (
 	// Protocol is the ALPN protocol of the handshake.
 	Protocol = "moot-join"
-	// protocolVersion is the version of the messages. A reader ignores fields
-	// it does not know; this number changes when that is not enough.
+	// protocolVersion is the version of the messages. Readers ignore unknown fields, so it only
+	// changes for incompatible changes.
 	protocolVersion = 1
 
-	// HandshakeWithin bounds one handshake, from the first byte to the last.
+	// HandshakeWithin is the time limit of one handshake, from the first byte to the last.
 	HandshakeWithin = 10 * time.Second
 
 	maxRequestBytes = 16 << 10
 	maxAnswerBytes  = 1 << 20
 )
 
-// FirstKubernetes is the minor version of Kubernetes in all versions of Moot that do not
-// tell theirs.
+// FirstKubernetes is the Kubernetes minor version of Moot releases that do not report one.
 const FirstKubernetes = 37
 
-// Request is what a machine says of itself when it wants to become a member.
+// Request describes a machine that wants to become a member.
 type Request struct {
 	Protocol int            `json:"protocol"`
 	Token    Secret         `json:"token"`             // id and secret, not the cluster's pin
 	Name     string         `json:"name"`              // node name
-	Machine  Secret         `json:"machine"`           // secret of the data directory; the register holds its hash
-	Address  netip.AddrPort `json:"address"`           // where members are to reach it
+	Machine  Secret         `json:"machine"`           // secret of the data directory; the member record has its hash
+	Address  netip.AddrPort `json:"address"`           // its gossip address
 	Version  string         `json:"version"`           // Moot's
 	Time     time.Time      `json:"time"`              // its clock
-	Cluster  string         `json:"cluster,omitempty"` // the cluster that its data directory belongs to already
+	Cluster  string         `json:"cluster,omitempty"` // set if its data directory already belongs to a cluster
 
-	Kubernetes int  `json:"kubernetes,omitempty"` // minor version that it has
-	RunOnce    bool `json:"runOnce,omitempty"`    // as in [Registration]
+	Kubernetes int  `json:"kubernetes,omitempty"` // its Kubernetes minor version
+	RunOnce    bool `json:"runOnce,omitempty"`    // as in [gossip.MemberRecord]
 }
 
-// Grant is what makes a machine a member.
+// Grant contains everything that a machine needs to become a member.
 type Grant struct {
 	Cluster  string           `json:"cluster"`
 	Number   crdt.NodeNumber  `json:"number"`
 	Material pki.Material     `json:"material"`
 	Settings Settings         `json:"settings"`
-	Peers    []netip.AddrPort `json:"peers"` // members to start from, the one that answered first
+	Peers    []netip.AddrPort `json:"peers"` // members to contact, starting with the one that answered
 }
 
 // LogValue keeps the keys out of logs.
@@ -63,7 +62,7 @@ func (g Grant) LogValue() slog.Value {
 	return slog.GroupValue(slog.String("cluster", g.Cluster), slog.Int("number", int(g.Number)), slog.Int("peers", len(g.Peers)))
 }
 
-// Settings are those that all members must share.
+// Settings are the settings that must be equal on all members.
 type Settings struct {
 	ClusterCIDR   Networks `json:"clusterCIDR"`
 	ServiceCIDR   Networks `json:"serviceCIDR"`
@@ -71,7 +70,7 @@ type Settings struct {
 	Kubernetes    int      `json:"kubernetes,omitempty"` // minor version that is served
 }
 
-// answer is what a member replies: a grant or a refusal.
+// answer is a member's reply: a grant or a refusal.
 type answer struct {
 	Protocol int       `json:"protocol"`
 	Time     time.Time `json:"time"` // the member's clock
@@ -82,8 +81,8 @@ type answer struct {
 // Secret is text that is kept out of logs and messages.
 type Secret string
 
-// Hash is what is kept of the secret where all members can read: how the register
-// knows a machine by the secret of its data directory.
+// Hash returns the form of the secret that the replicated store holds. The hash of a data
+// directory's secret is the machine ID.
 func (s Secret) Hash() string {
 	sum := sha256.Sum256([]byte(s))
 	return hex.EncodeToString(sum[:])
@@ -98,7 +97,7 @@ func (s Secret) String() string { return "(hidden)" }
 // GoString keeps the secret out of messages.
 func (s Secret) GoString() string { return s.String() }
 
-// writeMessage sends v as JSON behind its length.
+// writeMessage sends v as JSON with a length prefix.
 func writeMessage(w io.Writer, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
@@ -113,7 +112,7 @@ func writeMessage(w io.Writer, v any) error {
 
 var errTooLong = errors.New("message is too long")
 
-// readMessage reads into v what writeMessage sent.
+// readMessage decodes a message from writeMessage into v.
 func readMessage(r io.Reader, limit int, v any) error {
 	var length [4]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {

@@ -12,19 +12,18 @@ import (
 
 const namesPrefix = "/moot/api-names/"
 
-// maxNames bounds the names that the certificates of all members have: a certificate
-// must fit into a TLS handshake.
+// maxNames limits the DNS names in the members' certificates, because a certificate must fit into a
+// TLS handshake.
 const maxNames = 100
 
-// apiNames are the DNS names of the API that one machine was given. They are no part
-// of its registration: clients that use a name are not to lose it when that machine
-// is lost and removed.
+// apiNames are the DNS names of the API that were configured on one machine. They are not in its
+// member record, so that clients can still use them after the machine is removed.
 type apiNames struct {
 	Names []string `json:"names"`
 	By    string   `json:"by"` // the member's name
 }
 
-// Names returns the DNS names by which clients reach the API of any member, in order.
+// Names returns the sorted DNS names that are valid for the API of every member.
 func (r *Registry) Names(ctx context.Context) ([]string, error) {
 	given, err := r.names(ctx)
 	if err != nil {
@@ -38,8 +37,8 @@ func (r *Registry) Names(ctx context.Context) ([]string, error) {
 	return slices.Compact(all), nil
 }
 
-// ShareNames keeps the DNS names that self was given, for all members. A name is gone
-// once each machine that was given it has started without.
+// ShareNames publishes the DNS names configured on this node to all members. A name disappears once
+// every machine that had it has started without it.
 func (r *Registry) ShareNames(ctx context.Context, self Self, names []string) error {
 	given, err := r.names(ctx)
 	if err != nil {
@@ -64,7 +63,7 @@ func (r *Registry) ShareNames(ctx context.Context, self Self, names []string) er
 		}
 	}
 	if len(all) > maxNames {
-		return fmt.Errorf("the certificates of all members can have %d names, with those of this node there would be %d: only its own has them", maxNames, len(all))
+		return fmt.Errorf("the certificates of all members can have %d names, but this node's would make it %d, so only its own certificate has them", maxNames, len(all))
 	}
 	if err := update(ctx, r.store, namesPrefix+machine, func([]byte) (any, error) { return mine, nil }); err != nil {
 		return fmt.Errorf("share names of the API: %w", err)
@@ -72,9 +71,9 @@ func (r *Registry) ShareNames(ctx context.Context, self Self, names []string) er
 	return nil
 }
 
-// names are those given to each machine, by its hash.
+// names returns the configured names by machine ID.
 func (r *Registry) names(ctx context.Context) (map[string]apiNames, error) {
-	result, err := r.store.Range(ctx, below(namesPrefix))
+	result, err := r.store.Range(ctx, prefixRange(namesPrefix))
 	if err != nil {
 		return nil, fmt.Errorf("list names of the API: %w", err)
 	}

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Networks is one network, or one of each address family. The first is the
-// family that is used where there is a choice. Two are equal with ==.
+// Networks is one network, or one per address family. The first has the preferred family. Values
+// can be compared with ==.
 type Networks struct{ First, Second netip.Prefix }
 
 // ParseNetworks reads what [Networks.String] writes: "10.42.0.0/16" or
@@ -33,10 +33,10 @@ func ParseNetworks(text string) (Networks, error) {
 	return n, nil
 }
 
-// IsValid reports whether there is at least one.
+// IsValid reports whether there is at least one network.
 func (n Networks) IsValid() bool { return n.First.IsValid() }
 
-// All lists them, the first one first.
+// All returns the networks in order.
 func (n Networks) All() []netip.Prefix {
 	var all []netip.Prefix
 	for _, p := range []netip.Prefix{n.First, n.Second} {
@@ -47,10 +47,10 @@ func (n Networks) All() []netip.Prefix {
 	return all
 }
 
-// Contains reports whether an address is in one of them.
+// Contains reports whether an address is in one of the networks.
 func (n Networks) Contains(a netip.Addr) bool { return n.First.Contains(a) || n.Second.Contains(a) }
 
-// Overlaps reports whether some address is in both.
+// Overlaps reports whether n and o have an address in common.
 func (n Networks) Overlaps(o Networks) bool {
 	for _, a := range n.All() {
 		if slices.ContainsFunc(o.All(), a.Overlaps) {
@@ -60,7 +60,7 @@ func (n Networks) Overlaps(o Networks) bool {
 	return false
 }
 
-// String joins them by a comma.
+// String joins the networks with a comma.
 func (n Networks) String() string {
 	switch {
 	case !n.First.IsValid():
@@ -72,10 +72,10 @@ func (n Networks) String() string {
 	}
 }
 
-// MarshalText is String: a single network is written as it always was.
+// MarshalText is like String. A single network has the same form as a [netip.Prefix].
 func (n Networks) MarshalText() ([]byte, error) { return []byte(n.String()), nil }
 
-// UnmarshalText is ParseNetworks; empty text is none.
+// UnmarshalText is like ParseNetworks. Empty text means no network.
 func (n *Networks) UnmarshalText(text []byte) error {
 	if len(text) == 0 {
 		*n = Networks{}

@@ -7,21 +7,21 @@ type Reason string
 
 // The reasons of a [Refusal].
 const (
-	ReasonProtocol Reason = "protocol" // the handshake's own version, or a broken request
+	ReasonProtocol Reason = "protocol" // another handshake version, or a malformed request
 	ReasonToken    Reason = "token"    // unknown, wrong or revoked
-	ReasonExpired  Reason = "expired"  // the token ran out
-	ReasonUsedUp   Reason = "used-up"  // as many machines joined with the token as may
+	ReasonExpired  Reason = "expired"  // the token has expired
+	ReasonUsedUp   Reason = "used-up"  // the token has reached its limit of uses
 	ReasonBusy     Reason = "busy"     // too many attempts
 	ReasonClock    Reason = "clock"    // clocks too far apart
 	ReasonName     Reason = "name"     // in use, or not a node name
 	ReasonAddress  Reason = "address"  // in use, or not reachable by members
-	ReasonCluster  Reason = "cluster"  // the machine belongs to another one
+	ReasonCluster  Reason = "cluster"  // the machine belongs to another cluster
 	ReasonVersion  Reason = "version"  // other major version
-	ReasonInternal Reason = "internal" // the member could not; try again, or another
+	ReasonInternal Reason = "internal" // the member failed; retry, or try another member
 )
 
-// Refusal is the answer to a machine that does not become a member. It is an
-// error on the machine's side; its text is for people.
+// Refusal is the answer to a machine that is not admitted. The machine gets it as an error. Its
+// text is meant for users.
 type Refusal struct {
 	Reason Reason `json:"reason"`
 	Text   string `json:"text"`

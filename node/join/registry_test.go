@@ -10,17 +10,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/crdt"
 	"github.com/mootkube/moot/gossip/store"
 )
 
-func register(t *testing.T, s Store, reg Registration) {
+func register(t *testing.T, s Store, reg gossip.MemberRecord) {
 	t.Helper()
 	value, err := json.Marshal(reg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Txn(t.Context(), store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: []byte(membersPrefix + reg.Name), Value: value}}}); err != nil {
+	if _, err := s.Txn(t.Context(), store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: []byte(gossip.MembersPrefix + reg.Name), Value: value}}}); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -40,13 +41,13 @@ func TestSettle(t *testing.T) {
 		t.Errorf("at another address %+v: %v", reg, err)
 	}
 
-	// The other side of a cut gave our number to a machine too: the younger,
+	// The other side of a partition gave our number to a machine too: the younger,
 	// by the time of joining, takes another.
-	register(t, r.store, Registration{Name: "n0", Number: firstNumber, Machine: "x", Joined: now.Add(time.Hour)})
+	register(t, r.store, gossip.MemberRecord{Name: "n0", Number: firstNumber, Machine: "x", Joined: now.Add(time.Hour)})
 	if reg, err = r.Settle(t.Context(), self, false); err != nil || reg.Number != firstNumber {
 		t.Errorf("the older gave way: %+v, %v", reg, err)
 	}
-	register(t, r.store, Registration{Name: "n2", Number: firstNumber, Machine: "x", Joined: now.Add(-time.Hour)})
+	register(t, r.store, gossip.MemberRecord{Name: "n2", Number: firstNumber, Machine: "x", Joined: now.Add(-time.Hour)})
 	if reg, err = r.Settle(t.Context(), self, false); err != nil || reg.Number == firstNumber {
 		t.Errorf("the younger did not give way: %+v, %v", reg, err)
 	}
@@ -56,7 +57,7 @@ func TestSettle(t *testing.T) {
 	}
 
 	// And our name, and theirs won.
-	register(t, r.store, Registration{Name: "n1", Number: 7, Machine: "theirs", Joined: now.Add(-time.Hour), Address: self.Address})
+	register(t, r.store, gossip.MemberRecord{Name: "n1", Number: 7, Machine: "theirs", Joined: now.Add(-time.Hour), Address: self.Address})
 	if _, err = r.Settle(t.Context(), self, false); !errors.Is(err, ErrNameTaken) {
 		t.Errorf("the name is another's: %v", err)
 	}
@@ -76,7 +77,7 @@ func TestSettle(t *testing.T) {
 }
 
 func TestFreeNumber(t *testing.T) {
-	var all []Registration
+	var all []gossip.MemberRecord
 	seen := map[crdt.NodeNumber]bool{0: true, firstNumber: true}
 	for i := range 200 {
 		number, err := freeNumber(fmt.Sprintf("node-%d", i), all)
@@ -84,7 +85,7 @@ func TestFreeNumber(t *testing.T) {
 			t.Fatalf("node-%d got %d: %v", i, number, err)
 		}
 		seen[number] = true
-		all = append(all, Registration{Name: fmt.Sprintf("node-%d", i), Number: number})
+		all = append(all, gossip.MemberRecord{Name: fmt.Sprintf("node-%d", i), Number: number})
 	}
 	// Two sides that know nothing of each other seldom choose the same.
 	same := 0
@@ -101,9 +102,9 @@ func TestFreeNumber(t *testing.T) {
 	if same > 2 {
 		t.Errorf("%d of 100 pairs collide", same)
 	}
-	full := make([]Registration, 0, math.MaxUint16)
+	full := make([]gossip.MemberRecord, 0, math.MaxUint16)
 	for n := range math.MaxUint16 {
-		full = append(full, Registration{Number: crdt.NodeNumber(n + 1)})
+		full = append(full, gossip.MemberRecord{Number: crdt.NodeNumber(n + 1)})
 	}
 	if _, err := freeNumber("n", full); err == nil {
 		t.Error("a number of none left")
@@ -213,7 +214,7 @@ func TestMachine(t *testing.T) {
 func TestLimiter(t *testing.T) {
 	now := time.Date(2026, 11, 24, 12, 0, 0, 0, time.UTC)
 	l := newLimiter()
-	for i := range limitedSources {
+	for i := range maxSources {
 		if !l.allow(fmt.Sprint(i), now) {
 			t.Fatalf("source %d was refused", i)
 		}
@@ -225,7 +226,7 @@ func TestLimiter(t *testing.T) {
 	if !l.allow("one more", now) {
 		t.Error("refused though the others have waited")
 	}
-	if len(l.sources) > limitedSources {
+	if len(l.sources) > maxSources {
 		t.Errorf("%d sources are remembered", len(l.sources))
 	}
 }

@@ -14,7 +14,7 @@ import (
 
 const removedPrefix = "/moot/removed/"
 
-// Removal is a machine that was removed: no member takes anything from it any more.
+// Removal records a removed machine. Members reject all its traffic.
 type Removal struct {
 	Machine string     `json:"machine"`
 	Name    string     `json:"name"`
@@ -22,11 +22,11 @@ type Removal struct {
 	At      time.Time  `json:"at"`
 }
 
-// RemovedMachines is the range of keys that the removed machines are in.
-func RemovedMachines() store.RangeRequest { return below(removedPrefix) }
+// RemovedMachines returns the key range of the removed machines.
+func RemovedMachines() store.RangeRequest { return prefixRange(removedPrefix) }
 
-// Lock notes that the machine of a member was removed. A member that is not on the register
-// has none.
+// Lock locks a member's machine out of the cluster by recording it as removed. It does nothing if
+// there is no member record with that name.
 func (r *Registry) Lock(ctx context.Context, name string) error {
 	all, err := r.List(ctx)
 	if err != nil {

@@ -13,14 +13,13 @@ import (
 
 const (
 	lookupWithin = 5 * time.Second
-	lookupEvery  = time.Minute      // a name may lead elsewhere by then
-	lookupRetry  = 10 * time.Second // while it has led nowhere yet
-	maxSeeds     = 16               // addresses of one name that are used
+	lookupEvery  = time.Minute      // DNS records may change
+	lookupRetry  = 10 * time.Second // until the name has resolved once
+	maxSeeds     = 16               // addresses used per name
 )
 
-// Seeds are the addresses at which a member looks for others when it has lost
-// them: where they were when it joined, and one that the user gives, since the
-// cluster may have moved.
+// Seeds are the addresses at which a member looks for others after losing contact: the members'
+// addresses when it joined, and an address from the user in case the cluster has moved.
 type Seeds struct {
 	Known []netip.AddrPort
 	Given string // host:port, where the host may be a name; empty for none
@@ -31,7 +30,7 @@ type Seeds struct {
 	given atomic.Pointer[[]netip.AddrPort]
 }
 
-// All returns the addresses as far as they are known now. It does not block.
+// All returns the currently known addresses. It does not block.
 func (s *Seeds) All() []netip.AddrPort {
 	if at, err := netip.ParseAddrPort(s.Given); err == nil {
 		return slices.Concat(s.Known, []netip.AddrPort{at})
@@ -42,8 +41,8 @@ func (s *Seeds) All() []netip.AddrPort {
 	return s.Known
 }
 
-// Run keeps up with where a name leads that was given. It returns when ctx ends,
-// or when there is no name.
+// Run resolves the given host name periodically. It returns when ctx ends, or immediately if there
+// is no name to resolve.
 func (s *Seeds) Run(ctx context.Context) {
 	if _, err := netip.ParseAddrPort(s.Given); err == nil || s.Given == "" {
 		return
@@ -51,7 +50,7 @@ func (s *Seeds) Run(ctx context.Context) {
 	host, text, err := net.SplitHostPort(s.Given)
 	port, portErr := strconv.ParseUint(text, 10, 16)
 	if err != nil || portErr != nil {
-		s.Log.Warn("no member is looked for at --join: it is not host:port", "join", s.Given)
+		s.Log.Warn("ignoring --join: it is not host:port", "join", s.Given)
 		return
 	}
 	lookup := s.Lookup

@@ -14,21 +14,22 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/node/pki"
 )
 
-// MaxClockSkew is how far a machine's clock may be from a member's. Conflicts
-// are decided by clocks, so a machine that is hours off would win or lose all
-// of them.
+// MaxClockSkew is the largest allowed difference between the clocks of a joining machine and a
+// member. Timestamps decide conflicts, so a machine that is hours off would win or lose all of
+// them.
 const MaxClockSkew = 5 * time.Minute
 
-// Live is a member that takes part now.
+// Live is a member that is currently live.
 type Live struct {
 	Name    string
-	Address netip.AddrPort // of the one port
+	Address netip.AddrPort // of the gossip port
 }
 
-// Config is what a [Server] needs to know. All fields are required.
+// Config configures a [Server]. All fields except Admitted are required.
 type Config struct {
 	Name     string // this member's
 	Version  string // Moot's
@@ -38,16 +39,16 @@ type Config struct {
 
 	Tokens   *Tokens
 	Registry *Registry
-	Live     func() []Live                // the members that take part now, this one included or not
-	Material func() (pki.Material, error) // the cluster's keys as they are now
-	Pin      func() (string, error)       // that valid tokens carry: pki.PeerIdentity.Pin
-	Admitted func(Registration)           // told of each new member before it gets its answer; may be nil
+	Live     func() []Live                // the live members, with or without this node
+	Material func() (pki.Material, error) // the cluster's current keys
+	Pin      func() (string, error)       // the pin of valid tokens: pki.PeerIdentity.Pin
+	Admitted func(gossip.MemberRecord)    // called for each new member before it gets its answer; may be nil
 
 	Now func() time.Time
 	Log *slog.Logger
 }
 
-// Validate says what is missing.
+// Validate returns an error if a required field is missing.
 func (c *Config) Validate() error {
 	switch {
 	case c.Name == "" || c.Version == "" || c.Cluster == "":
@@ -55,13 +56,12 @@ func (c *Config) Validate() error {
 	case !c.Address.IsValid() || !c.Settings.ClusterCIDR.IsValid() || !c.Settings.ServiceCIDR.IsValid() || c.Settings.ClusterDomain == "":
 		return errors.New("validate join config: no address or cluster settings")
 	case c.Tokens == nil || c.Registry == nil || c.Live == nil || c.Material == nil || c.Pin == nil || c.Now == nil || c.Log == nil:
-		return errors.New("validate join config: no tokens, register, members, material, pin, clock or logger")
+		return errors.New("validate join config: no tokens, registry, members, material, pin, clock or logger")
 	}
 	return nil
 }
 
-// Server answers machines that want to become members. Its methods may be
-// called from many goroutines.
+// Server answers join requests. It is safe for concurrent use.
 type Server struct {
 	cfg     Config
 	limiter *limiter
@@ -70,11 +70,11 @@ type Server struct {
 }
 
 const (
-	maxHandshakes = 16          // at once; more are turned away
-	drainWithin   = time.Second // for a machine that is turned away to hear so
+	maxHandshakes = 16          // concurrent; further connections are closed
+	drainWithin   = time.Second // for a rate-limited machine to receive its refusal
 )
 
-// NewServer returns a server that starts nothing.
+// NewServer returns a server. It starts no goroutines.
 func NewServer(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -85,9 +85,9 @@ func NewServer(cfg Config) (*Server, error) {
 	}, nil
 }
 
-// Serve answers one machine and closes the connection, which is TLS with this
-// member's certificate and has not been read from. It blocks for at most
-// [HandshakeWithin]; it is made for [gossip.Config.Join].
+// Serve answers one machine and closes the connection. conn must use TLS with this member's
+// certificate and must not have been read from. Serve blocks for at most [HandshakeWithin]. Use it
+// as [gossip.Config.Join].
 func (s *Server) Serve(conn net.Conn) {
 	defer conn.Close() //nolint:errcheck // the answer has been sent, or there is nobody to tell
 	select {
@@ -111,14 +111,14 @@ func (s *Server) serve(ctx context.Context, conn net.Conn, source string) error 
 	if !s.limiter.allow(host(source), s.cfg.Now()) {
 		refusal := refuse(ReasonBusy, "too many attempts to join from this address; wait a few seconds")
 		err := s.answer(conn, answer{Refusal: refusal})
-		// Closing with its request unread could take the answer back.
+		// Closing with the request unread would reset the connection and could discard the answer.
 		_ = conn.SetReadDeadline(time.Now().Add(drainWithin))
 		_, _ = io.CopyN(io.Discard, conn, maxRequestBytes)
 		return errors.Join(refusal, err)
 	}
 	var req Request
 	if err := readMessage(conn, maxRequestBytes, &req); err != nil {
-		if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" { // as crypto/tls reports the other side's
+		if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" { // how crypto/tls reports the peer's alert
 			return fmt.Errorf("the machine's token is not this cluster's, or from before its keys were rotated: %w", err)
 		}
 		return err
@@ -126,8 +126,8 @@ func (s *Server) serve(ctx context.Context, conn net.Conn, source string) error 
 	grant, refusal, err := s.decide(ctx, req)
 	switch {
 	case err != nil:
-		s.report("a machine could not be let in", "source", source, "name", req.Name, "err", err)
-		refusal = refuse(ReasonInternal, "member %s could not let this machine in; its log says why; try again, or another member", s.cfg.Name)
+		s.report("cannot admit a machine", "source", source, "name", req.Name, "err", err)
+		refusal = refuse(ReasonInternal, "member %s could not admit this machine; its log says why; try again, or try another member", s.cfg.Name)
 		return s.answer(conn, answer{Refusal: refusal})
 	case refusal != nil:
 		s.report("a machine was refused", "source", source, "name", req.Name, "address", req.Address, "reason", string(refusal.Reason), "text", refusal.Text)
@@ -141,8 +141,8 @@ func (s *Server) answer(conn net.Conn, a answer) error {
 	return writeMessage(conn, a)
 }
 
-// decide is the whole of the member's judgement. The token comes first: who has
-// none learns nothing else.
+// decide runs all checks on a request. The token comes first, so that a machine without one learns
+// nothing else.
 func (s *Server) decide(ctx context.Context, req Request) (*Grant, *Refusal, error) {
 	machine := req.Machine.Hash()
 	token, refusal, err := s.cfg.Tokens.check(ctx, req.Token, machine)
@@ -153,10 +153,10 @@ func (s *Server) decide(ctx context.Context, req Request) (*Grant, *Refusal, err
 	if err != nil {
 		return nil, nil, err
 	}
-	if token.Pin != pin { // the machine checks this, too, but the new pin is no secret
-		return nil, refuse(ReasonToken, "token %s was made before the keys were rotated; make one with `moot token create` on a member", token.ID), nil
+	if token.Pin != pin { // the machine checks this too, but anyone can learn the new pin
+		return nil, refuse(ReasonToken, "token %s was made before the keys were rotated; create one with `moot token create` on a member", token.ID), nil
 	}
-	if refusal := s.judge(req); refusal != nil {
+	if refusal := s.checkRequest(req); refusal != nil {
 		return nil, refusal, nil
 	}
 	reg, refusal, err := s.cfg.Registry.admit(ctx, req, s.cfg.Live(), s.cfg.Name, func() (*Refusal, error) {
@@ -165,8 +165,8 @@ func (s *Server) decide(ctx context.Context, req Request) (*Grant, *Refusal, err
 	if err != nil || refusal != nil {
 		return nil, refusal, err
 	}
-	// It is a member before the keys are read: a rotation waits for whom it gave
-	// keys to.
+	// Read the keys after writing the member record, so that a key rotation waits for every machine
+	// that has received keys.
 	material, err := s.cfg.Material()
 	if err != nil {
 		return nil, nil, err
@@ -180,8 +180,8 @@ func (s *Server) decide(ctx context.Context, req Request) (*Grant, *Refusal, err
 	}, nil, nil
 }
 
-// judge looks at the request alone.
-func (s *Server) judge(req Request) *Refusal {
+// checkRequest runs the checks that need only the request.
+func (s *Server) checkRequest(req Request) *Refusal {
 	now := s.cfg.Now()
 	skew := req.Time.Sub(now)
 	problems := validation.IsDNS1123Subdomain(req.Name)
@@ -199,7 +199,7 @@ func (s *Server) judge(req Request) *Refusal {
 	case len(problems) > 0:
 		return refuse(ReasonName, "%.80q cannot be a node's name: %s", req.Name, problems[0])
 	case !req.Address.IsValid() || req.Address.Port() == 0 || !req.Address.Addr().IsGlobalUnicast():
-		return refuse(ReasonAddress, "%s is no address that members could reach; give --node-ip", req.Address)
+		return refuse(ReasonAddress, "%s is not an address that members can reach; give --node-ip", req.Address)
 	case len(req.Machine) < 2*secretBytes || len(req.Machine) > 256:
 		return refuse(ReasonProtocol, "the machine sent no identity of its data directory")
 	}
@@ -216,7 +216,7 @@ func clockRefusal(machine, member time.Time, name string) *Refusal {
 		machine.UTC().Format(time.DateTime), name, member.UTC().Format(time.DateTime), skew.Abs().Round(time.Second), relation, MaxClockSkew)
 }
 
-// peers lists where the new member finds others, this one first.
+// peers returns the addresses that the new member should contact, starting with this node.
 func (s *Server) peers(name string) []netip.AddrPort {
 	addrs := []netip.AddrPort{s.cfg.Address}
 	for _, m := range s.cfg.Live() {
@@ -229,7 +229,7 @@ func (s *Server) peers(name string) []netip.AddrPort {
 
 const maxPeers = 64 // addresses in a grant
 
-// report logs at most one line a second: a stranger must not fill the disk.
+// report logs at most one line per second, so that non-members cannot fill the disk.
 func (s *Server) report(text string, args ...any) {
 	if skipped, ok := s.quiet.allow(s.cfg.Now()); ok {
 		if skipped > 0 {
@@ -239,8 +239,7 @@ func (s *Server) report(text string, args ...any) {
 	}
 }
 
-// major is the part of a version that must be equal: before 1.0 that is the
-// first two numbers.
+// major returns the part of a version that must be equal. Before 1.0 that is the first two numbers.
 func major(version string) string {
 	first, rest, _ := strings.Cut(strings.TrimPrefix(version, "v"), ".")
 	if first == "0" {

@@ -19,32 +19,32 @@ const (
 	secretBytes = 16
 )
 
-// Token lets a machine join: moot1.PIN.ID.SECRET. Pin is the hash of the key of
-// the cluster's peer authority, by which the machine recognises the cluster;
-// the secret is how the cluster recognises the machine.
+// Token lets a machine join. Its text is moot1.PIN.ID.SECRET. The pin is the hash of the peer CA's
+// key and authenticates the cluster to the machine. The secret authenticates the machine to the
+// cluster.
 type Token struct {
 	Pin    string // hexadecimal SHA-256
-	ID     string // names the token in lists; no secret
+	ID     string // identifies the token in lists; not secret
 	Secret Secret // 128 random bits, hexadecimal
 }
 
 func newToken(pin string) (Token, error) {
 	random := make([]byte, idDigits/2+secretBytes)
 	if _, err := rand.Read(random); err != nil {
-		return Token{}, fmt.Errorf("draw token: %w", err)
+		return Token{}, fmt.Errorf("generate token: %w", err)
 	}
 	t := Token{
 		Pin: pin, ID: hex.EncodeToString(random[:idDigits/2]),
 		Secret: Secret(hex.EncodeToString(random[idDigits/2:])),
 	}
 	if !isHex(pin, pinDigits) {
-		return Token{}, errors.New("make token: the cluster's pin is not a SHA-256 hash")
+		return Token{}, errors.New("create token: the cluster's pin is not a SHA-256 hash")
 	}
 	return t, nil
 }
 
-// ParseToken reads a token as Text wrote it, also when it was copied with quotes
-// around it or out of several lines.
+// ParseToken parses the output of [Token.Text]. It ignores surrounding quotes and line breaks from
+// copying.
 func ParseToken(text string) (Token, error) {
 	text = strings.Map(func(r rune) rune {
 		if textfile.Invisible(r) {
@@ -55,18 +55,18 @@ func ParseToken(text string) (Token, error) {
 	parts := strings.Split(strings.Trim(text, "\"'`“”"), ".")
 	if len(parts) != 4 || parts[0] != tokenPrefix || !isHex(parts[1], pinDigits) ||
 		!isHex(parts[2], idDigits) || !isHex(parts[3], 2*secretBytes) {
-		return Token{}, errors.New("read token: it is not one, or a part of it is missing; " +
-			"copy the whole of what `moot token create` printed, starting with " + tokenPrefix)
+		return Token{}, errors.New("read token: it is malformed or incomplete; " +
+			"copy the whole token that `moot token create` printed, starting with " + tokenPrefix)
 	}
 	return Token{Pin: parts[1], ID: parts[2], Secret: Secret(parts[3])}, nil
 }
 
-// Text is the token as a user passes it on, secret included.
+// Text returns the complete token for the user, including the secret.
 func (t Token) Text() string {
 	return strings.Join([]string{tokenPrefix, t.Pin, t.ID, string(t.Secret)}, ".")
 }
 
-// credential is what the machine sends once it has recognised the cluster.
+// credential returns the part that the machine sends after it has authenticated the cluster.
 func (t Token) credential() Secret { return Secret(t.ID + "." + string(t.Secret)) }
 
 // String names the token without its secret.

@@ -16,48 +16,46 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// DefaultTTL is how long a token is good for unless told otherwise.
+// DefaultTTL is the default lifetime of a token.
 const DefaultTTL = 24 * time.Hour
 
 const (
-	tokensPrefix = "/moot/tokens/"
-	maxTokens    = 1000 // at once; the rest are refused
-	maxUses      = 1000 // of a token with limited uses, which holds a line for each
-	keepExpired  = 7 * 24 * time.Hour
-	triesOfTxn   = 20
+	tokensPrefix   = "/moot/tokens/"
+	maxTokens      = 1000 // Create fails beyond this many
+	maxUses        = 1000 // largest limit of uses; the token has one entry per use
+	keepExpired    = 7 * 24 * time.Hour
+	maxTxnAttempts = 20
 )
 
-// Store is the replicated store, as far as tokens and the register need it.
-// [store.Store] is one.
+// Store is the part of [store.Store] that tokens and member records need.
 type Store interface {
 	Range(ctx context.Context, req store.RangeRequest) (store.RangeResult, error)
 	Txn(ctx context.Context, t store.Txn) (store.TxnResult, error)
 }
 
-// TokenInfo is a token as every member keeps it: without the secret.
+// TokenInfo is the stored form of a token. It does not contain the secret.
 type TokenInfo struct {
 	ID          string    `json:"id"`
 	Hash        string    `json:"hash"` // SHA-256 of the secret; empty if uses are limited
-	Pin         string    `json:"pin"`  // the authority by which machines recognise the cluster
+	Pin         string    `json:"pin"`  // identifies the peer CA
 	Description string    `json:"description,omitempty"`
 	Created     time.Time `json:"created"`
 	Expires     time.Time `json:"expires,omitzero"` // zero: never
-	Uses        int       `json:"uses"`             // machines that became members with it
+	Uses        int       `json:"uses"`             // machines that joined with it
 	LastUsed    time.Time `json:"lastUsed,omitzero"`
 
-	// The rest is for tokens with limited uses only. Members of versions that do not
-	// know the limit find no hash where they look for it, and refuse the token.
+	// The remaining fields are only set if uses are limited. Older versions, which do not know the
+	// limit, find Hash empty and refuse the token.
 
 	MaxUses     int    `json:"maxUses,omitempty"` // 0: any number
 	LimitedHash string `json:"limitedHash,omitempty"`
-	// Machines has the node name of each machine that became a member, by the hash of
-	// its secret. After a partition it has those of both sides: a merge joins what each
-	// added, if there was a map before.
+	// Machines maps the ID of each machine that joined to its node name. After a partition the
+	// merge keeps the entries of both sides, provided that the map existed before.
 	Machines map[string]string `json:"machines,omitzero"`
 }
 
-// storedToken is a token as it is in the store. Without metadata, merges would keep
-// the whole token of one side, not each field.
+// storedToken adds an empty metadata field, which makes the store merge a token field by field.
+// Otherwise a merge would keep the whole token of one side.
 type storedToken struct {
 	TokenInfo
 	Metadata struct{} `json:"metadata"`
@@ -72,19 +70,19 @@ func parseTokenInfo(data []byte) (TokenInfo, error) {
 	return t, err
 }
 
-// Expired reports whether the token is not good any more at now.
+// Expired reports whether the token has expired at now.
 func (t TokenInfo) Expired(now time.Time) bool { return !t.Expires.IsZero() && !now.Before(t.Expires) }
 
-// refusal says why the token is not good for a machine at now, nil if it is. A
-// machine that became a member with it may ask again, as after a crash.
+// refusal returns why a machine cannot use the token at now, or nil if it can. A machine that has
+// joined with it may use it again, for example after a crash.
 func (t TokenInfo) refusal(machine string, now time.Time) *Refusal {
 	_, again := t.Machines[machine]
 	switch {
 	case t.Expired(now):
-		return refuse(ReasonExpired, "token %s expired on %s, %s ago; make one with `moot token create` on a member",
+		return refuse(ReasonExpired, "token %s expired on %s, %s ago; create one with `moot token create` on a member",
 			t.ID, t.Expires.Format(time.DateTime+" MST"), now.Sub(t.Expires).Round(time.Second))
 	case t.MaxUses > 0 && t.Uses >= t.MaxUses && !again:
-		return refuse(ReasonUsedUp, "token %s is used up: %d of %d machines joined with it; make one with `moot token create` on a member",
+		return refuse(ReasonUsedUp, "token %s is used up: %d of %d machines joined with it; create one with `moot token create` on a member",
 			t.ID, t.Uses, t.MaxUses)
 	}
 	return nil
@@ -93,8 +91,7 @@ func (t TokenInfo) refusal(machine string, now time.Time) *Refusal {
 // LogValue leaves the hash out.
 func (t TokenInfo) LogValue() slog.Value { return slog.StringValue(t.ID) }
 
-// Tokens are the cluster's join tokens. Its methods may be called from many
-// goroutines and on many members.
+// Tokens manages the cluster's join tokens. It is safe for concurrent use, also on several members.
 type Tokens struct {
 	store Store
 	now   func() time.Time
@@ -106,9 +103,8 @@ func NewTokens(s Store, now func() time.Time) *Tokens { return &Tokens{store: s,
 // ErrNoToken means that there is no token of that id.
 var ErrNoToken = errors.New("no such token; moot token list shows all")
 
-// Create makes a token that is good for ttl, for ever when that is 0, and for that
-// many uses, any number when that is 0. pin is [pki.PeerIdentity.Pin]. The secret is
-// nowhere but in the returned token.
+// Create creates a token that is valid for ttl and for the given number of uses. For both, 0 means
+// no limit. pin is [pki.PeerIdentity.Pin]. Only the returned token contains the secret.
 func (t *Tokens) Create(ctx context.Context, pin string, ttl time.Duration, uses int, description string) (Token, TokenInfo, error) {
 	switch {
 	case ttl < 0:
@@ -144,7 +140,7 @@ func (t *Tokens) Create(ctx context.Context, pin string, ttl time.Duration, uses
 	return token, info, t.sweep(ctx, all, now)
 }
 
-// sweep forgets tokens that expired long ago.
+// sweep deletes tokens that expired long ago.
 func (t *Tokens) sweep(ctx context.Context, all []TokenInfo, now time.Time) error {
 	for _, info := range all {
 		if info.Expired(now.Add(-keepExpired)) {
@@ -156,9 +152,9 @@ func (t *Tokens) sweep(ctx context.Context, all []TokenInfo, now time.Time) erro
 	return nil
 }
 
-// List returns the tokens, expired ones too, in order of their ids.
+// List returns all tokens, including expired ones, sorted by ID.
 func (t *Tokens) List(ctx context.Context) ([]TokenInfo, error) {
-	result, err := t.store.Range(ctx, below(tokensPrefix))
+	result, err := t.store.Range(ctx, prefixRange(tokensPrefix))
 	if err != nil {
 		return nil, fmt.Errorf("list tokens: %w", err)
 	}
@@ -173,7 +169,7 @@ func (t *Tokens) List(ctx context.Context) ([]TokenInfo, error) {
 	return all, nil
 }
 
-// Revoke makes a token useless. It returns [ErrNoToken] when there is none.
+// Revoke deletes a token. It returns [ErrNoToken] if the token does not exist.
 func (t *Tokens) Revoke(ctx context.Context, id string) error {
 	if !isHex(id, idDigits) {
 		return fmt.Errorf("revoke token %.80q: %w", id, ErrNoToken)
@@ -189,11 +185,11 @@ func (t *Tokens) Revoke(ctx context.Context, id string) error {
 }
 
 func unknownToken() *Refusal {
-	return refuse(ReasonToken, "the token is not one of this cluster's, or was revoked; make one with `moot token create` on a member")
+	return refuse(ReasonToken, "the token is not one of this cluster's, or was revoked; create one with `moot token create` on a member")
 }
 
-// check returns the token that credential is of, or why it is not good for machine,
-// which is the hash of its secret.
+// check returns the token that credential belongs to, or a refusal if the machine with this ID
+// cannot use it.
 func (t *Tokens) check(ctx context.Context, credential Secret, machine string) (TokenInfo, *Refusal, error) {
 	id, secret, ok := parseCredential(credential)
 	if !ok {
@@ -203,7 +199,7 @@ func (t *Tokens) check(ctx context.Context, credential Secret, machine string) (
 	if err != nil {
 		return TokenInfo{}, nil, fmt.Errorf("read token: %w", err)
 	}
-	// A token that is not there takes as long to refuse as one with a wrong secret.
+	// Refusing an unknown token takes as long as refusing a wrong secret.
 	var info TokenInfo
 	if len(result.KVs) == 1 {
 		if info, err = parseTokenInfo(result.KVs[0].Value); err != nil {
@@ -216,16 +212,16 @@ func (t *Tokens) check(ctx context.Context, credential Secret, machine string) (
 	return info, info.refusal(machine, t.now()), nil
 }
 
-// use counts a machine that is about to become a member, or says why the token is
-// not good for it any more: others may use it at the same moment.
+// use counts one use of a token. It checks the token again, because other machines may be using it
+// at the same time.
 func (t *Tokens) use(ctx context.Context, id, machine, name string) (*Refusal, error) {
 	var refusal *Refusal
-	err := update(ctx, t.store, tokensPrefix+id, func(held []byte) (any, error) {
-		if held == nil {
+	err := update(ctx, t.store, tokensPrefix+id, func(current []byte) (any, error) {
+		if current == nil {
 			refusal = unknownToken()
 			return nil, nil
 		}
-		info, err := parseTokenInfo(held)
+		info, err := parseTokenInfo(current)
 		if err != nil {
 			return nil, err
 		}
@@ -248,28 +244,27 @@ func (t *Tokens) use(ctx context.Context, id, machine, name string) (*Refusal, e
 	return refusal, nil
 }
 
-// below asks for all keys with a prefix that ends in "/".
-func below(prefix string) store.RangeRequest {
+// prefixRange returns the range of all keys with a prefix. The prefix must end in "/".
+func prefixRange(prefix string) store.RangeRequest {
 	end := []byte(prefix)
 	end[len(end)-1]++
 	return store.RangeRequest{Key: []byte(prefix), End: end}
 }
 
-// update replaces what key holds by what change makes of it, nil when there is
-// nothing; a nil result changes nothing. It tries again when another write
-// comes between.
-func update(ctx context.Context, s Store, key string, change func(held []byte) (any, error)) error {
-	for range triesOfTxn {
+// update replaces the value of key with the result of change. change gets nil if the key does not
+// exist, and returns nil to write nothing. update retries if another write interferes.
+func update(ctx context.Context, s Store, key string, change func(current []byte) (any, error)) error {
+	for range maxTxnAttempts {
 		result, err := s.Range(ctx, store.RangeRequest{Key: []byte(key)})
 		if err != nil {
 			return err
 		}
-		var held []byte
+		var current []byte
 		var mod int64
 		if len(result.KVs) == 1 {
-			held, mod = result.KVs[0].Value, result.KVs[0].ModRevision
+			current, mod = result.KVs[0].Value, result.KVs[0].ModRevision
 		}
-		want, err := change(held)
+		want, err := change(current)
 		if err != nil || want == nil {
 			return err
 		}
@@ -277,7 +272,7 @@ func update(ctx context.Context, s Store, key string, change func(held []byte) (
 		if err != nil {
 			return err
 		}
-		if bytes.Equal(value, held) {
+		if bytes.Equal(value, current) {
 			return nil
 		}
 		done, err := s.Txn(ctx, store.Txn{
@@ -288,5 +283,5 @@ func update(ctx context.Context, s Store, key string, change func(held []byte) (
 			return err
 		}
 	}
-	return fmt.Errorf("write %s: other writes came between %d times", key, triesOfTxn)
+	return fmt.Errorf("write %s: conflicted with other writes %d times", key, maxTxnAttempts)
 }

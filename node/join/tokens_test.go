@@ -63,7 +63,7 @@ func TestLimitedUses(t *testing.T) {
 	}
 }
 
-// Many machines that join through two members at once are not more than may.
+// Concurrent joins through two members do not exceed the limit of uses.
 func TestLimitedUsesAtTheSameMoment(t *testing.T) {
 	const uses, machines = 3, 12
 	db := openStore(t)
@@ -134,8 +134,8 @@ func TestTokensOfOlderVersions(t *testing.T) {
 	tokens := NewTokens(db, time.Now)
 	const id = "0a1b2c3d4e"
 	secret := Secret(strings.Repeat("5", 2*secretBytes))
-	held := fmt.Sprintf(`{"id":%q,"hash":%q,"pin":"ab","created":"2026-01-02T03:04:05Z","uses":7}`, id, secret.Hash())
-	if _, err := db.Txn(t.Context(), store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: []byte(tokensPrefix + id), Value: []byte(held)}}}); err != nil {
+	current := fmt.Sprintf(`{"id":%q,"hash":%q,"pin":"ab","created":"2026-01-02T03:04:05Z","uses":7}`, id, secret.Hash())
+	if _, err := db.Txn(t.Context(), store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: []byte(tokensPrefix + id), Value: []byte(current)}}}); err != nil {
 		t.Fatal(err)
 	}
 	info, refusal, err := tokens.check(t.Context(), Secret(id+"."+string(secret)), "machine")

@@ -10,7 +10,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// newHistory returns this node's part in the history that the members share.
+// newHistory creates this node's instance of the shared history.
 func (a *Agent) newHistory(s *store.Store) *history.History {
 	return history.New(history.Config{
 		Name: a.cfg.Name, Store: s, Log: a.log, Lease: a.cfg.Lease, Pulse: a.cfg.Heartbeat,
@@ -24,22 +24,22 @@ func (a *Agent) shareHistory(ctx context.Context) error {
 		return nil
 	}
 	select {
-	case <-a.ready: // who is there is known
+	case <-a.ready: // the members are known
 	case <-ctx.Done():
 		return nil
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		a.tellShown(ctx)
+		a.notifyChanges(ctx)
 	}()
 	defer func() { <-done }()
 	return a.history.Run(ctx)
 }
 
-// tellShown wakes those who wait for changes of others when some were copied, and the
-// history when the members have changed.
-func (a *Agent) tellShown(ctx context.Context) {
+// notifyChanges wakes goroutines that wait for replicated changes when new ones become visible, and
+// wakes the history when the members change.
+func (a *Agent) notifyChanges(ctx context.Context) {
 	changed, cancel := a.Subscribe()
 	defer cancel()
 	for {
@@ -75,32 +75,33 @@ func (a *Agent) dialHistory(ctx context.Context, name string) (net.Conn, error) 
 // Upstream is [history.History.Upstream]. It needs [Config.Shared].
 func (a *Agent) Upstream() (name string, changed <-chan struct{}) { return a.history.Upstream() }
 
-// countAsYoungest has this node lead last: the others went on without it.
+// countAsYoungest resets this node's start time, which makes it the last candidate for leader. It
+// is called when the others have continued without this node.
 func (a *Agent) countAsYoungest() {
-	err := a.setCard(func(c *card) {
-		c.birth = max(c.birth+1, crdt.StampAt(a.cfg.Now()))
-		a.started = time.Now() // else the others would count as younger still
+	err := a.updateMetadata(func(c *metadata) {
+		c.startTime = max(c.startTime+1, crdt.StampAt(a.cfg.Now()))
+		a.started = time.Now() // or the others would move their start times after this one
 	})
 	if err != nil {
-		a.log.Debug("birth is not announced", "err", err)
+		a.log.Debug("cannot announce start time", "err", err)
 	}
 }
 
-// joins reports whether this node is going to have the history of a member that takes
-// over what it has.
+// joins reports whether this node will adopt the named member's history after that member has
+// merged this node's changes.
 func (a *Agent) joins(name string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.history != nil && a.members[name].History && !a.history.Solo()
 }
 
-// parts is what package exchange asks about the parts of the cluster.
-type parts struct{ *Agent }
+// partitions answers package exchange's questions about the sides of a partition.
+type partitions struct{ *Agent }
 
-// Takes reports whether this node takes over a member's changes by merging, and
-// returns a channel that is closed when that may have changed. Where members share a
-// history, its leader alone does, from those that are not its followers.
-func (p parts) Takes(name string) (bool, <-chan struct{}) {
+// Takes reports whether this node merges a member's changes. The returned channel is closed when
+// the answer may have changed. In a shared history only the leader merges, and only from members
+// that do not follow it.
+func (p partitions) Takes(name string) (bool, <-chan struct{}) {
 	if p.history == nil {
 		return true, nil
 	}
@@ -108,8 +109,8 @@ func (p parts) Takes(name string) (bool, <-chan struct{}) {
 	return p.history.Takes(name), changed
 }
 
-// Stale reports whether the history that this node leads has left a member behind.
-func (p parts) Stale(ctx context.Context, name string) (bool, error) {
+// Stale reports whether the history that this node leads has continued without the member.
+func (p partitions) Stale(ctx context.Context, name string) (bool, error) {
 	if p.history == nil {
 		return false, nil
 	}

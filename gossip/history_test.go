@@ -7,7 +7,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// sharing returns three machines that share one history, started and in one part.
+// sharing starts three connected machines that share one history.
 func sharing(t *testing.T) []*machine {
 	a := newAuthority(t)
 	var all []*machine
@@ -81,9 +81,8 @@ func TestMembersShareOneHistory(t *testing.T) {
 	eventually(t, "all are at one revision", func() bool { return sameRevisions(all...) && agreed(all...) })
 }
 
-// TestSharedHistoryGoesOn: with the leader gone the others write on; it comes back with
-// what it missed.
-func TestSharedHistoryGoesOn(t *testing.T) {
+// Without the leader, the others keep writing. It catches up when it returns.
+func TestSharedHistorySurvivesTheLeader(t *testing.T) {
 	all := sharing(t)
 	all[1].put("/registry/pods/before", "1")
 	all[0].stop()
@@ -93,9 +92,9 @@ func TestSharedHistoryGoesOn(t *testing.T) {
 	eventually(t, "it is back", func() bool { return sameRevisions(all...) && all[0].get("/registry/pods/after") == "2" })
 }
 
-// TestHistoriesOfBeforeMeet: members that numbered their changes themselves go over
-// to one history once all can, with all that they had.
-func TestHistoriesOfBeforeMeet(t *testing.T) {
+// Members that assigned their own revisions switch to one history, with all their data, once all
+// support it.
+func TestSeparateHistoriesBecomeOne(t *testing.T) {
 	a := newAuthority(t)
 	var all []*machine
 	for i := range 3 {
@@ -127,9 +126,9 @@ func TestHistoriesOfBeforeMeet(t *testing.T) {
 	}
 }
 
-// TestOlderMemberReturns: a member that numbers its changes itself was off while the
-// others went over to one history. What it had is merged, it sees what they write and
-// they what it writes, and it shares their history once it can.
+// A member that assigns its own revisions was down while the others switched to one history. Its
+// data is merged, writes replicate in both directions, and it adopts their history once it supports
+// that.
 func TestOlderMemberReturns(t *testing.T) {
 	a := newAuthority(t)
 	var all []*machine

@@ -7,30 +7,29 @@ import (
 	"time"
 )
 
-// turnEvery is how often a member of a large cluster tails another one.
-const turnEvery = time.Minute
+// reselectEvery is how often a member of a large cluster replaces one of the peers that it tails.
+const reselectEvery = time.Minute
 
-// turn chooses whom to tail. Up to mesh members all tail each other. Beyond
-// that each tails degree others: its successor on the ring that all agree on,
-// which alone connects the graph, and others drawn at random, one of which is
-// drawn anew from time to time. Random graphs of that kind have a diameter of
-// about log(n)/log(degree).
-type turn struct {
+// peerSelector selects the peers to tail. Up to mesh members, all tail each other. In larger clusters each
+// member tails degree others. One is its successor on a ring that all members agree on, which keeps
+// the graph connected. The rest are random, and one of them is replaced periodically. Such random
+// graphs have a diameter of about log(n)/log(degree).
+type peerSelector struct {
 	drawn []string
 	next  time.Time
 }
 
-// due reports whether it is time to draw another one.
-func (t *turn) due(now time.Time) bool { return len(t.drawn) > 0 && !now.Before(t.next) }
+// due reports whether it is time to replace a random peer.
+func (t *peerSelector) due(now time.Time) bool { return len(t.drawn) > 0 && !now.Before(t.next) }
 
-func (t *turn) choose(now time.Time, self string, live map[string]bool, mesh, degree int) map[string]bool {
+func (t *peerSelector) choose(now time.Time, self string, live map[string]bool, mesh, degree int) map[string]bool {
 	if len(live)+1 <= mesh {
 		t.drawn = nil
 		return live
 	}
 	t.drawn = slices.DeleteFunc(t.drawn, func(name string) bool { return !live[name] })
 	if !now.Before(t.next) {
-		t.next = now.Add(turnEvery/2 + rand.N(turnEvery))
+		t.next = now.Add(reselectEvery/2 + rand.N(reselectEvery))
 		if len(t.drawn) >= degree-1 && len(t.drawn) > 0 {
 			t.drawn = t.drawn[1:]
 		}
@@ -54,8 +53,8 @@ func (t *turn) choose(now time.Time, self string, live map[string]bool, mesh, de
 	return want
 }
 
-// ringPlace is a member's place on the ring, the same on every member.
-func ringPlace(name string) uint64 {
+// ringPosition returns a member's position on the ring. It is the same on every node.
+func ringPosition(name string) uint64 {
 	const prime, offset = 1099511628211, 14695981039346656037 // FNV-1a
 	h := uint64(offset)
 	for i := range len(name) {
@@ -66,14 +65,14 @@ func ringPlace(name string) uint64 {
 
 // successor is the live member after self on the ring.
 func successor(self string, live map[string]bool) string {
-	place := ringPlace(self)
+	place := ringPosition(self)
 	best, first := "", ""
 	for name := range live {
-		p := ringPlace(name)
-		if first == "" || cmp.Compare(p, ringPlace(first)) < 0 {
+		p := ringPosition(name)
+		if first == "" || cmp.Compare(p, ringPosition(first)) < 0 {
 			first = name
 		}
-		if p > place && (best == "" || p < ringPlace(best)) {
+		if p > place && (best == "" || p < ringPosition(best)) {
 			best = name
 		}
 	}

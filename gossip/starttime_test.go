@@ -9,12 +9,12 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-func TestBirthIsSettled(t *testing.T) {
+func TestStartTimeIsCorrected(t *testing.T) {
 	now := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 	// ran is a daemon that has run for age and whose clock was wrong by so much
 	// when it started.
 	ran := func(age, wrong time.Duration) seniority {
-		return seniority{birth: crdt.StampAt(now.Add(wrong - age)), age: age}
+		return seniority{startTime: crdt.StampAt(now.Add(wrong - age)), age: age}
 	}
 	const year = 365 * 24 * time.Hour
 	stamp := func(ago time.Duration) crdt.Stamp { return crdt.StampAt(now.Add(-ago)) }
@@ -39,35 +39,35 @@ func TestBirthIsSettled(t *testing.T) {
 		"after those that ran longer only": {ran(time.Minute, -year), []seniority{ran(time.Hour, 0), ran(time.Second, year)}, stamp(time.Minute)},
 		"as old, clocks a second apart":    {own: ran(time.Minute, -time.Second), others: []seniority{ran(time.Minute+time.Second, 0)}},
 		"as old, years of it":              {own: ran(year, -time.Minute), others: []seniority{ran(year+time.Hour, 0)}},
-		"says nothing of its age":          {own: ran(time.Second, 0), others: []seniority{{birth: stamp(-year)}, {}}},
-		"says what cannot be":              {ran(time.Second, 0), []seniority{{birth: math.MaxUint64 - 1, age: math.MaxInt64}}, math.MaxUint64},
-		"says what is beyond all":          {ran(time.Second, 0), []seniority{{birth: math.MaxUint64, age: math.MaxInt64}}, stamp(-100 * year)},
+		"says nothing of its age":          {own: ran(time.Second, 0), others: []seniority{{startTime: stamp(-year)}, {}}},
+		"says what cannot be":              {ran(time.Second, 0), []seniority{{startTime: math.MaxUint64 - 1, age: math.MaxInt64}}, math.MaxUint64},
+		"says what is beyond all":          {ran(time.Second, 0), []seniority{{startTime: math.MaxUint64, age: math.MaxInt64}}, stamp(-100 * year)},
 	} {
 		want := c.want
 		if want == 0 {
-			want = c.own.birth
+			want = c.own.startTime
 		}
-		got := c.own.settled(c.others...)
+		got := c.own.correctedStartTime(c.others...)
 		if got != want {
-			t.Errorf("%s: %v after %v, want %v", what, got, c.own.birth, want)
+			t.Errorf("%s: %v after %v, want %v", what, got, c.own.startTime, want)
 		}
-		c.own.birth = got
-		if again := c.own.settled(c.others...); again != got {
+		c.own.startTime = got
+		if again := c.own.correctedStartTime(c.others...); again != got {
 			t.Errorf("%s: settled twice, %v and %v", what, got, again)
 		}
 	}
 }
 
-// TestBirthsSettleInOrder has members with any clocks meet in any order until none
-// changes: then the oldest leads, and it has never changed.
-func TestBirthsSettleInOrder(t *testing.T) {
+// Members with arbitrary clocks exchange greetings in any order until no start time changes. Then
+// the member with the longest uptime leads, and its start time has never changed.
+func TestStartTimesConvergeInUptimeOrder(t *testing.T) {
 	now := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
 	rng := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // a test's
 	for round := range 200 {
 		all := make([]seniority, 2+rng.IntN(8))
 		for i := range all {
 			age := time.Duration(1+i) * time.Hour
-			all[i] = seniority{birth: crdt.StampAt(now.Add(time.Duration(rng.IntN(20)-10)*1000*time.Hour - age)), age: age}
+			all[i] = seniority{startTime: crdt.StampAt(now.Add(time.Duration(rng.IntN(20)-10)*1000*time.Hour - age)), age: age}
 		}
 		first := all[len(all)-1]
 		changes := 0
@@ -75,12 +75,12 @@ func TestBirthsSettleInOrder(t *testing.T) {
 			settled = true
 			for _, i := range rng.Perm(len(all)) {
 				for _, j := range rng.Perm(len(all)) {
-					birth := all[i].settled(all[j])
-					if birth != all[i].birth {
+					startTime := all[i].correctedStartTime(all[j])
+					if startTime != all[i].startTime {
 						settled = false
 						changes++
 					}
-					all[i].birth = birth
+					all[i].startTime = startTime
 				}
 			}
 		}
@@ -91,7 +91,7 @@ func TestBirthsSettleInOrder(t *testing.T) {
 			t.Errorf("round %d: %d changes among %d", round, changes, len(all))
 		}
 		for i := 1; i < len(all); i++ {
-			if all[i-1].birth <= all[i].birth {
+			if all[i-1].startTime <= all[i].startTime {
 				t.Fatalf("round %d: births %v are not in the order of ages", round, all)
 			}
 		}
