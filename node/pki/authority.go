@@ -14,24 +14,22 @@ import (
 )
 
 const (
-	authorityLife = 10 * 365 * 24 * time.Hour
-	// backdate lets a certificate be used at once by a member whose clock is
-	// behind the issuer's.
+	caLifetime = 10 * 365 * 24 * time.Hour
+	// backdate lets a member whose clock is behind the issuer's use a new certificate immediately.
 	backdate = 24 * time.Hour
 )
 
-// authority is a certificate authority with its key. Every member of the
-// cluster holds the same ones.
+// authority is a CA with its private key. All members have the same CAs.
 type authority struct {
 	cert *x509.Certificate
 	key  crypto.Signer
 
-	others      [][]byte // PEM certificates of other authorities that are accepted beside it
-	crossSigned [][]byte // PEM certificates that lead from earlier authorities to this one
+	others      [][]byte // PEM certificates of other CAs that are trusted too
+	crossSigned [][]byte // PEM certificates that chain this CA to earlier ones
 }
 
-// ensureAuthority loads the authority at base.crt and base.key, or makes it
-// when neither exists.
+// ensureAuthority loads the CA from base.crt and base.key, or creates it if there is no
+// certificate.
 func ensureAuthority(dir, base, name string, now time.Time) (*authority, error) {
 	certPath, keyPath := filepath.Join(dir, base+".crt"), filepath.Join(dir, base+".key")
 	certPEM, err := readFile(certPath)
@@ -55,8 +53,8 @@ func ensureAuthority(dir, base, name string, now time.Time) (*authority, error) 
 		}
 		return a, nil
 	}
-	// Neither, or a key alone: making them was cut short before the
-	// certificate, and the same key goes on.
+	// There is no certificate. If there is a key, an earlier call was interrupted, and the key is
+	// reused.
 	var key crypto.Signer
 	if keyPEM != nil {
 		if key, err = decodeKey(keyPEM); err != nil {
@@ -94,7 +92,7 @@ func parseAuthority(certPEM, keyPEM []byte) (*authority, error) {
 		return nil, errKeyMismatch
 	}
 	if !cert.IsCA {
-		return nil, errors.New("not the certificate of an authority")
+		return nil, errors.New("not a CA certificate")
 	}
 	return &authority{cert: cert, key: key, others: blocks(certPEM, certBlock)[1:], crossSigned: blocks(keyPEM, certBlock)}, nil
 }
@@ -111,8 +109,8 @@ func (a *authority) usable(now time.Time) error {
 	return nil
 }
 
-// newAuthority self-signs a certificate for key. The name carries a hash of the
-// key, so that two clusters' authorities are told apart.
+// newAuthority creates a self-signed CA certificate for key. The name includes a hash of the key,
+// so that the CAs of two clusters have different names.
 func newAuthority(key crypto.Signer, name string, now time.Time) (*authority, error) {
 	der, err := x509.MarshalPKIXPublicKey(key.Public())
 	if err != nil {
@@ -127,7 +125,7 @@ func newAuthority(key crypto.Signer, name string, now time.Time) (*authority, er
 		SerialNumber:          serial,
 		Subject:               pkix.Name{CommonName: fmt.Sprintf("%s-%x", name, hash[:4])},
 		NotBefore:             now.Add(-backdate),
-		NotAfter:              now.Add(authorityLife),
+		NotAfter:              now.Add(caLifetime),
 		KeyUsage:              x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		BasicConstraintsValid: true,
 		IsCA:                  true,
@@ -135,11 +133,11 @@ func newAuthority(key crypto.Signer, name string, now time.Time) (*authority, er
 	}
 	raw, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("issue authority %s: %w", name, err)
+		return nil, fmt.Errorf("issue CA %s: %w", name, err)
 	}
 	cert, err := x509.ParseCertificate(raw)
 	if err != nil {
-		return nil, fmt.Errorf("issue authority %s: %w", name, err)
+		return nil, fmt.Errorf("issue CA %s: %w", name, err)
 	}
 	return &authority{cert: cert, key: key}, nil
 }
@@ -147,7 +145,7 @@ func newAuthority(key crypto.Signer, name string, now time.Time) (*authority, er
 func newSerial() (*big.Int, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 127))
 	if err != nil {
-		return nil, fmt.Errorf("draw serial number: %w", err)
+		return nil, fmt.Errorf("generate serial number: %w", err)
 	}
 	return serial.Add(serial, big.NewInt(1)), nil
 }

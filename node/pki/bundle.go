@@ -13,7 +13,7 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 )
 
-// Base names of the files every member holds alike.
+// Base names of the files that are equal on all members.
 const (
 	caBase         = "ca"
 	frontProxyBase = "front-proxy-ca"
@@ -22,21 +22,21 @@ const (
 	signerFile     = "ca-signer.pem"
 	saKeyFile      = "service-account.key"
 	saPublicFile   = "service-account.pub"
-	joiningFile    = "joining" // there while [Import] is at work
+	joiningFile    = "joining" // exists while [Import] is incomplete
 )
 
 // Pair is a certificate and its key, as paths of PEM files.
 type Pair struct{ Cert, Key string }
 
-// Bundle is where everything is, as absolute paths.
+// Bundle holds the absolute paths of a node's keys, certificates and kubeconfigs.
 type Bundle struct {
 	CA           Pair   // signs every client and server of the cluster
-	FrontProxyCA Pair   // signs the API servers towards extension API servers
+	FrontProxyCA Pair   // signs the API servers' client certificates for extension API servers
 	Signer       string // the one certificate in CA.Cert that CA.Key belongs to
 
-	// Cluster is the cluster's id; it outlives every rotation. Peers is the file
-	// that members recognise each other by, Peer this node's certificate among
-	// them, client and server; see [Bundle.PeerIdentity].
+	// Cluster is the cluster ID, which no rotation changes. Peers is the path of [PeersFile]. Peer
+	// is this node's client and server certificate for connections between members; see
+	// [Bundle.PeerIdentity].
 	Cluster string
 	Peers   string
 	Peer    Pair
@@ -49,18 +49,19 @@ type Bundle struct {
 	KubeletClient    Pair // the API server as a client of kubelets
 	FrontProxyClient Pair // the API server as a client of extension API servers
 
-	// Kubeconfigs for this node's own clients, which take renewed certificates.
+	// Kubeconfigs for this node's own clients. They refer to the certificate files, so clients pick
+	// up renewals.
 	Admin, Kubelet, ControllerManager, Scheduler, Leader, Proxy, DNS, Volume string
 
-	// Issued names the files that were written and why, in order; empty when
-	// all were good.
+	// Issued lists the files that were written, in order and with the reason. It is empty if all
+	// files were valid.
 	Issued []Issued
 }
 
 // Issued is a file that was written, and what was wrong with the old one.
 type Issued struct{ File, Why string }
 
-// ensurer carries one call of [Ensure].
+// ensurer holds the state of one call of [Ensure].
 type ensurer struct {
 	dir    string
 	params Params
@@ -73,9 +74,9 @@ func (e *ensurer) note(file, why string) {
 	e.bundle.Issued = append(e.bundle.Issued, Issued{File: file, Why: why})
 }
 
-// Ensure makes the directory complete and valid at time now and returns where
-// everything is. dir is an absolute path. It may be called at any time, also
-// while the node runs: files that are good are not touched.
+// Ensure creates or renews everything in dir that is missing or invalid at time now, and returns
+// the paths. dir must be absolute. Ensure may be called while the node runs, because it does not
+// touch valid files.
 func Ensure(dir string, p Params, now time.Time) (*Bundle, error) {
 	if err := p.Validate(); err != nil {
 		return nil, fmt.Errorf("check key parameters: %w", err)
@@ -87,7 +88,7 @@ func Ensure(dir string, p Params, now time.Time) (*Bundle, error) {
 		return nil, err
 	}
 	if _, err := os.Lstat(filepath.Join(dir, joiningFile)); !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("use %s: taking over a cluster's keys was interrupted; join again, restore again, or remove the directory to start a new cluster", dir)
+		return nil, fmt.Errorf("use %s: importing a cluster's keys was interrupted; join again, restore again, or remove the directory to start a new cluster", dir)
 	}
 	e := &ensurer{dir: dir, params: p, now: now, bundle: &Bundle{}}
 	if err := e.ensureAll(); err != nil {
@@ -146,14 +147,14 @@ func (e *ensurer) ensureAll() error {
 		return nil
 	}
 	admin := e.kubeconfig(UserAdmin, e.pair(adminBase))
-	if err := clientcmdapi.FlattenConfig(admin); err != nil { // takes the files' content in
+	if err := clientcmdapi.FlattenConfig(admin); err != nil { // embeds the certificate and key
 		return fmt.Errorf("complete the administrator's kubeconfig: %w", err)
 	}
 	return e.ensureKubeconfig(e.params.AdminKubeconfig, admin)
 }
 
-// ensureSigner keeps the signing certificate in a file of its own while others are accepted
-// beside it: upstream's signer refuses a file with several.
+// ensureSigner writes the signing certificate to a separate file while several CAs are trusted.
+// Upstream's signer refuses a file with more than one certificate.
 func (e *ensurer) ensureSigner() error {
 	path, want := filepath.Join(e.dir, signerFile), encodeCert(e.ca.cert)
 	if len(e.ca.others) == 0 {
@@ -167,8 +168,8 @@ func (e *ensurer) ensureSigner() error {
 	return writeFile(path, want)
 }
 
-// ensureServiceAccountKey loads or makes the key that signs service account
-// tokens; the public half is written from it.
+// ensureServiceAccountKey loads or creates the key that signs service account tokens, and writes
+// the public key file from it.
 func (e *ensurer) ensureServiceAccountKey() error {
 	keyPath, publicPath := filepath.Join(e.dir, saKeyFile), filepath.Join(e.dir, saPublicFile)
 	keyPEM, err := readFile(keyPath)

@@ -1,28 +1,23 @@
-// Package pki keeps the keys and certificates of a node: the cluster's
-// authorities, which every member holds, and what this node issues to itself
-// from them.
+// Package pki manages a node's keys and certificates: the cluster's CAs, which every member has,
+// and the certificates that the node issues to itself.
 //
-// Data flow: [Ensure] reads the directory, issues what is missing, about to
-// expire or no longer fits the node's names and addresses, and returns the
-// paths. Calling it again changes nothing until something is due; a running node
-// calls it every day, and its servers and clients read the files again. [Expiring]
-// tells what was not renewed. A joining node first writes the cluster's [Material]
-// with [Import]. Every file is written beside its place, synced and renamed, and a
-// key always before its certificate, so a crash at any moment leaves a directory
-// that the next call completes.
+// Data flow: [Ensure] reads the key directory and returns the paths. It issues every certificate
+// that is missing, expires soon or no longer matches the node's names and addresses, and changes
+// nothing else. A running node calls it daily, and its servers and clients reload the files.
+// [Expiring] lists what was not renewed. A joining node first writes the cluster's [Material] with
+// [Import]. Every file is replaced atomically, and a key is always written before its certificate.
+// After a crash at any point, the next call completes the directory.
 //
-// Members recognise each other by an authority of their own ([Bundle.Peers],
-// [PeerIdentity]), which signs nothing else: what an API client holds makes no
-// member, and the reverse. That authority and the gossip keys can be replaced
-// while all members run, in three [Stages]; node/pki/rotation walks them
-// through. A full rotation ([PlanFullRotation]) also replaces the Kubernetes
-// authorities and the service account key. Each of its stages takes a restart:
-// [SetPending], then [InstallPending].
+// Members authenticate each other with a separate peer CA ([Bundle.Peers], [PeerIdentity]) that
+// signs nothing else. An API client's certificate therefore cannot act as a member, and the
+// reverse. The peer CA and the gossip keys can be replaced in three [Stages] while all members run;
+// package node/pki/rotation coordinates that. A full rotation ([PlanFullRotation]) also replaces
+// the Kubernetes CAs and the service account key. Each of its stages needs a restart: [SetPending]
+// before, [InstallPending] after.
 //
-// The package starts no goroutine and reads no clock; the caller passes the
-// time and makes sure that one process at a time works on the directory.
+// The package starts no goroutines and reads no clock. The caller passes the time and makes sure
+// that only one process uses the directory.
 //
-// It refuses to replace an authority or the service account key that it cannot
-// read: everything ever issued would stop working without a word. Certificates
-// issued from a readable authority are simply issued again.
+// An unreadable CA or service account key is an error. Replacing it would silently invalidate
+// everything that it has signed. Unreadable certificates of a readable CA are issued again.
 package pki

@@ -12,18 +12,18 @@ import (
 // Expiry is a certificate and when it expires.
 type Expiry struct {
 	File      string // its base name
-	Authority bool   // [Ensure] does not renew it
+	Authority bool   // a CA, which [Ensure] does not renew
 	At        time.Time
 }
 
-// Expiring lists the certificates in dir that expire before a time, authorities
-// first. Those that end with their authority are left out.
+// Expiring lists the certificates in dir that expire before the given time, CAs first. It omits
+// certificates that expire together with their CA.
 func Expiring(dir string, before time.Time) ([]Expiry, error) {
 	return list(dir, func(cert *x509.Certificate) bool { return cert.NotAfter.Before(before) })
 }
 
-// RenewalDue reports whether [Ensure] would renew a certificate in dir at time now, or
-// whether that cannot be told.
+// RenewalDue reports whether [Ensure] would renew a certificate in dir at time now. It also returns
+// true if dir cannot be read.
 func RenewalDue(dir string, now time.Time) bool {
 	due, err := list(dir, func(cert *x509.Certificate) bool {
 		return now.Before(cert.NotBefore) || now.After(cert.NotAfter.Add(-renewBefore))
@@ -31,7 +31,7 @@ func RenewalDue(dir string, now time.Time) bool {
 	return err != nil || slices.ContainsFunc(due, func(e Expiry) bool { return !e.Authority })
 }
 
-// list is [Expiring] for any choice of certificates.
+// list is like [Expiring] for the certificates that chosen selects.
 func list(dir string, chosen func(*x509.Certificate) bool) ([]Expiry, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -22,13 +22,13 @@ import (
 const (
 	// pendingFile holds the [Material] that the next start installs.
 	pendingFile = "pending-keys.json"
-	// maxCrossSigned is how many full rotations a client survives without reading the
-	// authority again. TLS libraries limit the length of a chain.
+	// maxCrossSigned is how many full rotations a client survives without reloading the CA
+	// certificate. TLS libraries limit the length of a chain.
 	maxCrossSigned = 4
 )
 
-// PlanFullRotation is [PlanRotation] for all that members share: also the Kubernetes
-// authorities and the service account key. It changes nothing.
+// PlanFullRotation is like [PlanRotation], but also replaces the Kubernetes CAs and the service
+// account key. It writes nothing.
 func PlanFullRotation(dir string, now time.Time) (Stages, error) {
 	s, err := PlanRotation(dir, now)
 	if err != nil {
@@ -45,7 +45,7 @@ func PlanFullRotation(dir string, now time.Time) (Stages, error) {
 	}
 	chain, err := crossSign(old, next)
 	if err != nil {
-		return Stages{}, fmt.Errorf("cross-sign the new authority: %w", err)
+		return Stages{}, fmt.Errorf("cross-sign the new CA: %w", err)
 	}
 	next.CAKey = append(next.CAKey, chain...)
 	trust, err := old.accepting(next)
@@ -61,9 +61,9 @@ func PlanFullRotation(dir string, now time.Time) (Stages, error) {
 	return s, nil
 }
 
-// crossSign has the old authority certify the new one, and returns the chain that servers
-// send with their certificates. Most programs read the authority only when they start; with
-// this chain they go on recognising the servers. It gives the old key no access to anything.
+// crossSign signs the new CA with the old one and returns the chain that servers send with their
+// certificates. Most programs read the CA certificate only at startup, and this chain lets them
+// still verify the servers. It grants the old key no access.
 func crossSign(old, next Material) ([]byte, error) {
 	signer, err := parseAuthority(old.CACert, old.CAKey)
 	if err != nil {
@@ -73,7 +73,7 @@ func crossSign(old, next Material) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	template.SignatureAlgorithm = x509.UnknownSignatureAlgorithm // that of the signer's key
+	template.SignatureAlgorithm = x509.UnknownSignatureAlgorithm // use the default for the signer's key
 	raw, err := x509.CreateCertificate(rand.Reader, template, signer.cert, template.PublicKey, signer.key)
 	if err != nil {
 		return nil, err
@@ -82,7 +82,7 @@ func crossSign(old, next Material) ([]byte, error) {
 	return slices.Concat(chain[:min(len(chain), maxCrossSigned)]...), nil
 }
 
-// accepting is m that also accepts the certificates and tokens of other.
+// accepting returns a copy of m that also accepts the certificates and tokens of other.
 func (m Material) accepting(other Material) (Material, error) {
 	key, err := decodeKey(other.ServiceAccountKey)
 	if err != nil {
@@ -102,8 +102,8 @@ func (m Material) accepting(other Material) (Material, error) {
 // Rotating reports whether the material is from the middle of a full rotation.
 func (m Material) Rotating() bool { return len(blocks(m.ServiceAccountKey, publicBlock)) > 0 }
 
-// Settled is valid material without the second set of Kubernetes keys that it accepts during
-// a full rotation.
+// Settled returns m without the second set of Kubernetes keys that it accepts during a full
+// rotation. m must be valid.
 func (m Material) Settled() Material {
 	if m.Rotating() {
 		m.CACert, m.FrontProxyCert = blocks(m.CACert, certBlock)[0], blocks(m.FrontProxyCert, certBlock)[0]
@@ -132,8 +132,8 @@ func (m Material) Issued(token string) bool {
 	return err == nil && json.Unmarshal(data, &header) == nil && header.KeyID == base64.RawURLEncoding.EncodeToString(sum[:])
 }
 
-// SetPending has the next [InstallPending] replace the cluster's keys in dir. It refuses keys
-// that the node could not start with.
+// SetPending stores keys for the next [InstallPending]. It refuses keys that the node could not
+// start with.
 func SetPending(dir string, m Material, now time.Time) error {
 	if err := m.Validate(); err != nil {
 		return err
@@ -150,7 +150,7 @@ func SetPending(dir string, m Material, now time.Time) error {
 		err = ca.usable(now)
 	}
 	if err != nil {
-		return fmt.Errorf("use the new authority: %w", err)
+		return fmt.Errorf("use the new CA: %w", err)
 	}
 	data, err := json.Marshal(m)
 	if err != nil {
@@ -159,8 +159,8 @@ func SetPending(dir string, m Material, now time.Time) error {
 	return writeFile(filepath.Join(dir, pendingFile), data)
 }
 
-// InstallPending installs the keys of [SetPending], if there are any. It is called before
-// [Ensure], while nothing uses the directory. After a crash the next call completes it.
+// InstallPending installs the keys from [SetPending], if there are any. Call it before [Ensure],
+// while nothing uses the directory. After a crash, the next call completes the installation.
 func InstallPending(dir string) error {
 	path := filepath.Join(dir, pendingFile)
 	data, err := readFile(path)

@@ -129,7 +129,7 @@ func TestUnusableKeysAreNotInstalled(t *testing.T) {
 	restart(t, dir)
 	before := snapshot(t, dir)
 	future := must(PlanFullRotation(dir, testTime().Add(72*time.Hour))).Full[1]
-	for want, keys := range map[string]Material{"set the clock": future, "another cluster": must(NewMaterial(testTime())), "check cluster authority": {}} {
+	for want, keys := range map[string]Material{"set the clock": future, "another cluster": must(NewMaterial(testTime())), "check cluster CA": {}} {
 		if err := SetPending(dir, keys, testTime()); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}

@@ -21,13 +21,13 @@ const (
 
 	GroupLeader     = "moot:leader"      // writes the endpoints of default/kubernetes
 	GroupKubeletAPI = "moot:kubelet-api" // to be bound to the cluster role system:kubelet-api-admin
-	GroupDNS        = "moot:dns"         // reads what the cluster's DNS answers from
+	GroupDNS        = "moot:dns"         // reads the objects that the cluster DNS needs
 	GroupVolume     = "moot:local-path"  // provisions volumes on the node
 )
 
 const adminBase = "admin"
 
-// client is an identity that is kept as a certificate, its key and a kubeconfig.
+// client is an identity that is stored as a certificate, a key and a kubeconfig.
 type client struct {
 	file string
 	path func(*Bundle) *string

@@ -15,7 +15,7 @@ import (
 
 const clusterName = "moot"
 
-// ensureKubeconfig keeps config at path.
+// ensureKubeconfig writes config to path unless the file already has that content.
 func (e *ensurer) ensureKubeconfig(path string, config *clientcmdapi.Config) error {
 	old, err := readFile(path)
 	if err != nil {
@@ -26,7 +26,7 @@ func (e *ensurer) ensureKubeconfig(path string, config *clientcmdapi.Config) err
 		return fmt.Errorf("encode %s: %w", path, err)
 	}
 	if bytes.Equal(data, old) {
-		if err := os.Chmod(path, 0o600); err != nil { // a restore may have opened it
+		if err := os.Chmod(path, 0o600); err != nil { // a restore may have changed the mode
 			return fmt.Errorf("protect kubeconfig: %w", err)
 		}
 		return nil
@@ -42,8 +42,8 @@ func (e *ensurer) ensureKubeconfig(path string, config *clientcmdapi.Config) err
 	return nil
 }
 
-// kubeconfig reaches this node's API server as user. It names the files of the
-// user's certificate and key, which clients read again while they run.
+// kubeconfig returns a configuration for reaching this node's API server as user. It refers to the
+// certificate and key files, which running clients reload.
 func (e *ensurer) kubeconfig(user string, identity Pair) *clientcmdapi.Config {
 	server := "https://" + net.JoinHostPort("127.0.0.1", strconv.Itoa(e.params.APIPort))
 	config := clientcmdapi.NewConfig()

@@ -15,21 +15,20 @@ import (
 )
 
 const (
-	leafLife = 3 * 365 * 24 * time.Hour
-	// renewBefore is how long before its end a certificate is issued again. A
-	// program that holds one, as it was in a kubeconfig, has at least this long.
-	renewBefore = leafLife / 2
+	leafLifetime = 3 * 365 * 24 * time.Hour
+	// renewBefore is how long before its expiry a certificate is renewed. A copy, such as one
+	// embedded in a kubeconfig, stays valid for at least this long.
+	renewBefore = leafLifetime / 2
 )
 
-// leaf says what a certificate is for: a member among members when peer is
-// set, else a client's identity when names and addresses are empty, and a
-// server's otherwise.
+// leaf describes a certificate to issue. It is a peer certificate if peer is set, a server
+// certificate if it has names or addresses, and a client certificate otherwise.
 type leaf struct {
 	user   string
 	groups []string
 	peer   bool // both client and server; the common name is the node's
 
-	machine string // that has the key; empty: not said
+	machine string // machine ID; may be empty
 
 	names     []string
 	addresses []netip.Addr
@@ -48,10 +47,10 @@ func (l leaf) usages() []x509.ExtKeyUsage {
 	}
 }
 
-// Machine is the machine whose certificate it is; empty for one of an older version.
+// Machine returns the machine ID in a certificate. Certificates of older versions have none.
 func Machine(cert *x509.Certificate) string { return cert.Subject.SerialNumber }
 
-// issue makes a key and a certificate for l, as PEM.
+// issue creates a key and a certificate for l, as PEM.
 func (a *authority) issue(l leaf, now time.Time) (certPEM, keyPEM []byte, err error) {
 	key, err := newKey()
 	if err != nil {
@@ -76,7 +75,7 @@ func (a *authority) certify(l leaf, key crypto.Signer, now time.Time) ([]byte, e
 		SerialNumber: serial,
 		Subject:      pkix.Name{CommonName: l.user, Organization: l.groups, SerialNumber: l.machine},
 		NotBefore:    latest(now.Add(-backdate), a.cert.NotBefore),
-		NotAfter:     earliest(now.Add(leafLife), a.cert.NotAfter),
+		NotAfter:     earliest(now.Add(leafLifetime), a.cert.NotAfter),
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  l.usages(),
 		DNSNames:     l.names,
@@ -96,20 +95,20 @@ func (a *authority) certify(l leaf, key crypto.Signer, now time.Time) ([]byte, e
 	return encodeCert(cert), nil
 }
 
-// Faults of a certificate. All but the first leave its key good.
+// Reasons to issue a certificate again. For all but the first, the key is reused.
 const (
 	missing      = "missing"
 	namesChanged = "names or addresses changed"
 	noMachine    = "does not name the machine"
-	noChain      = "lacks the cross-signed authority"
+	noChain      = "lacks the cross-signed CA"
 	notYetValid  = "not yet valid"
 	expired      = "expired"
 	expiresSoon  = "expires soon"
 )
 
-// fault says why the certificate and key are not, or not for much longer, what
-// l asks for; it is empty when they are good.
-func (a *authority) fault(l leaf, certPEM, keyPEM []byte, now time.Time) string {
+// reissueReason returns why the certificate and key must be issued again for l, or "" if they are valid and
+// do not expire soon.
+func (a *authority) reissueReason(l leaf, certPEM, keyPEM []byte, now time.Time) string {
 	if certPEM == nil || keyPEM == nil {
 		return missing
 	}
@@ -125,7 +124,7 @@ func (a *authority) fault(l leaf, certPEM, keyPEM []byte, now time.Time) string 
 	case !sameKey(cert, key):
 		return errKeyMismatch.Error()
 	case cert.CheckSignatureFrom(a.cert) != nil:
-		return "other authority"
+		return "other CA"
 	case now.Before(cert.NotBefore):
 		return notYetValid
 	case now.After(cert.NotAfter):
@@ -146,7 +145,7 @@ func (a *authority) fault(l leaf, certPEM, keyPEM []byte, now time.Time) string 
 	return ""
 }
 
-// ensurePair keeps base.crt and base.key good for l.
+// ensurePair issues base.crt and base.key unless they are valid for l.
 func (e *ensurer) ensurePair(base string, a *authority, l leaf) (Pair, error) {
 	l.machine = e.params.Machine
 	pair := e.pair(base)
@@ -158,14 +157,14 @@ func (e *ensurer) ensurePair(base string, a *authority, l leaf) (Pair, error) {
 	if err != nil {
 		return Pair{}, err
 	}
-	why := a.fault(l, certPEM, keyPEM, e.now)
+	why := a.reissueReason(l, certPEM, keyPEM, e.now)
 	if why == "" {
 		return pair, nil
 	}
 	switch why {
 	case namesChanged, noMachine, noChain, notYetValid, expired, expiresSoon:
-		// The key stays: who reads the files at any moment has a pair, also when
-		// the disk is full.
+		// Reuse the key. Readers then find a matching pair at every moment, even if the disk is
+		// full.
 		key, err := decodeKey(keyPEM)
 		if err != nil {
 			return Pair{}, err

@@ -12,21 +12,20 @@ import (
 	"github.com/mootkube/moot/node/atomicfile"
 )
 
-// Material is what all members of a cluster share: its authorities, its service
-// account key and what members recognise each other by, each as PEM. Whoever
-// has it is the cluster.
+// Material is the set of keys that all members share, as PEM: the CAs, the service account key, and
+// the peer keys. It gives full control over the cluster.
 //
-// The first block of each Kubernetes part signs. During a full rotation it is followed by what
-// else is accepted: a certificate by another certificate, the service account key by a public
-// key. After one, CAKey is followed by its cross-signed certificates.
+// The first PEM block of each Kubernetes field signs. During a full rotation, the other accepted
+// value follows it: a second certificate, or a public key for ServiceAccountKey. After a full
+// rotation, CAKey is followed by its cross-signed certificates.
 type Material struct {
 	CACert, CAKey                 []byte
 	FrontProxyCert, FrontProxyKey []byte
 	ServiceAccountKey             []byte
-	Peers                         []byte // cluster id, peer authorities, gossip keys
+	Peers                         []byte // content of [PeersFile]: cluster ID, peer CAs, gossip keys
 }
 
-// NewMaterial makes that of a new cluster.
+// NewMaterial generates the keys of a new cluster.
 func NewMaterial(now time.Time) (m Material, err error) {
 	for name, to := range map[string][2]*[]byte{caName: {&m.CACert, &m.CAKey}, frontProxyName: {&m.FrontProxyCert, &m.FrontProxyKey}} {
 		key, err := newKey()
@@ -62,7 +61,7 @@ func (m Material) String() string { return "cluster keys (hidden)" }
 // GoString keeps the keys out of messages.
 func (m Material) GoString() string { return m.String() }
 
-// ClusterID is the id of the cluster, empty when the material is not valid.
+// ClusterID returns the cluster ID, or "" if the material is invalid.
 func (m Material) ClusterID() string {
 	p, err := parsePeers(m.Peers)
 	if err != nil {
@@ -71,13 +70,13 @@ func (m Material) ClusterID() string {
 	return p.id()
 }
 
-// Validate checks that each part can be read and fits its other half.
+// Validate checks that every field can be parsed and that the keys match their certificates.
 func (m Material) Validate() error {
 	if _, err := parseAuthority(m.CACert, m.CAKey); err != nil {
-		return fmt.Errorf("check cluster authority: %w", err)
+		return fmt.Errorf("check cluster CA: %w", err)
 	}
 	if _, err := parseAuthority(m.FrontProxyCert, m.FrontProxyKey); err != nil {
-		return fmt.Errorf("check front proxy authority: %w", err)
+		return fmt.Errorf("check front proxy CA: %w", err)
 	}
 	if _, err := decodeKey(m.ServiceAccountKey); err != nil {
 		return fmt.Errorf("check service account key: %w", err)
@@ -93,7 +92,7 @@ type materialFile struct {
 	data *[]byte
 }
 
-// files orders the parts as they are written: keys before certificates.
+// files returns the fields in write order: keys before certificates.
 func (m *Material) files() []materialFile {
 	return []materialFile{
 		{caBase + ".key", &m.CAKey},
@@ -105,8 +104,7 @@ func (m *Material) files() []materialFile {
 	}
 }
 
-// Export reads what a joining member needs from a directory that [Ensure]
-// completed.
+// Export reads the keys for a joining member from a directory that [Ensure] has completed.
 func Export(dir string) (Material, error) {
 	var m Material
 	for _, f := range m.files() {
@@ -125,8 +123,8 @@ func Export(dir string) (Material, error) {
 // ErrOtherCluster means that the directory holds another cluster's keys.
 var ErrOtherCluster = errors.New("the directory holds another cluster's keys")
 
-// BeginImport marks dir, which may not exist yet, as about to be imported into:
-// [Ensure] refuses it until an [Import] has ended.
+// BeginImport marks dir for an import and creates it if necessary. [Ensure] refuses the directory
+// until an [Import] has finished.
 func BeginImport(dir string) error {
 	if err := prepareDir(dir); err != nil {
 		return err
@@ -134,10 +132,9 @@ func BeginImport(dir string) error {
 	return writeFile(filepath.Join(dir, joiningFile), nil)
 }
 
-// Import writes a cluster's material into dir, before the first [Ensure]. After
-// an interruption it completes when called again with the same material. A
-// member that was away while keys rotated gets the new ones. It
-// returns [ErrOtherCluster] and changes nothing when dir belongs elsewhere.
+// Import writes a cluster's material into dir, before the first [Ensure]. After an interruption,
+// call it again with the same material. It also updates the keys of a member that missed a
+// rotation. If dir belongs to another cluster, it returns [ErrOtherCluster] and changes nothing.
 func Import(dir string, m Material) error {
 	if err := m.Validate(); err != nil {
 		return fmt.Errorf("import cluster keys: %w", err)

@@ -8,22 +8,22 @@ import (
 	"time"
 )
 
-// Params is what the certificates say about this node.
+// Params describes this node for its certificates.
 type Params struct {
 	NodeName      string       // Kubernetes node name
-	Machine       string       // which machine it is: another one by the same name has another
+	Machine       string       // machine ID; distinguishes machines that had the same name
 	NodeIPs       []netip.Addr // addresses the node is reached at, at least one
 	ServiceIP     netip.Addr   // address of the Service default/kubernetes: the first of the Service network
 	ClusterDomain string       // DNS domain of the cluster
-	ExtraSANs     []string     // further names and addresses of the API server, as users give them
+	ExtraSANs     []string     // additional names and addresses of the API server, from the user
 	APIPort       int          // TCP port of the API server on this node
 
-	// AdminKubeconfig is where the administrator's kubeconfig goes, if anywhere.
-	// Its certificate and key are inside, so that it can be copied.
+	// AdminKubeconfig is the path of the administrator's kubeconfig; empty for none. The file
+	// embeds its certificate and key, so it can be copied.
 	AdminKubeconfig string
 }
 
-// Validate says what is missing, all of it at once.
+// Validate returns all errors in the parameters.
 func (p *Params) Validate() error {
 	var errs []error
 	if p.NodeName == "" {
@@ -49,11 +49,11 @@ func (p *Params) Validate() error {
 	return errors.Join(errs...)
 }
 
-// clockFloor is earlier than any true time: a machine without a clock battery
-// starts before it, and an authority made then would be expired for others.
+// clockFloor is earlier than any correct time. A machine without a clock battery starts before it,
+// and a CA created then would look expired to other machines.
 func clockFloor() time.Time { return time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC) }
 
-// apiServer lists the names and addresses clients reach the API server by.
+// apiServer describes the API server's certificate, with all names and addresses that clients use.
 func (p *Params) apiServer() leaf {
 	l := leaf{
 		user: "kube-apiserver",
@@ -74,7 +74,7 @@ func (p *Params) apiServer() leaf {
 	return l
 }
 
-// kubelet lists the names and addresses the API servers reach the kubelet by.
+// kubelet describes the kubelet's server certificate.
 func (p *Params) kubelet() leaf {
 	return leaf{
 		user:      UserNodePrefix + p.NodeName,
@@ -84,8 +84,8 @@ func (p *Params) kubelet() leaf {
 	}
 }
 
-// unique drops repetitions and keeps the order, for it is compared with that
-// of an issued certificate.
+// unique drops duplicates. It keeps the order, because the list is compared with that of an issued
+// certificate.
 func unique[T comparable](list []T) []T {
 	var out []T
 	for _, v := range list {

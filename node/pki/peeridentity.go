@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// PeerIdentity is what this node shows to other members and trusts of them, as
-// the files have it now: a rotation needs no restart. Its methods may be called
-// from many goroutines.
+// PeerIdentity provides this node's peer certificate, the trusted peer CAs and the gossip keys. It
+// reloads the files when they change, so a rotation needs no restart. It is safe for concurrent
+// use.
 type PeerIdentity struct {
 	bundle *Bundle
 
@@ -25,7 +25,7 @@ type PeerIdentity struct {
 	signer *x509.Certificate
 }
 
-// fileMark tells whether a file was replaced: a rename gives a new inode.
+// fileMark detects that a file was replaced: the new file has another inode.
 type fileMark struct {
 	info os.FileInfo
 }
@@ -34,7 +34,7 @@ func (m fileMark) same(o fileMark) bool {
 	return os.SameFile(m.info, o.info) && m.info.Size() == o.info.Size() && m.info.ModTime().Equal(o.info.ModTime())
 }
 
-// PeerIdentity loads the certificate, the authorities and the gossip keys.
+// PeerIdentity loads the peer certificate, the peer CAs and the gossip keys.
 func (b *Bundle) PeerIdentity() (*PeerIdentity, error) {
 	i := &PeerIdentity{bundle: b}
 	if err := i.load(); err != nil {
@@ -43,9 +43,8 @@ func (b *Bundle) PeerIdentity() (*PeerIdentity, error) {
 	return i, nil
 }
 
-// TLS returns this node's certificate, with that of its authority in the chain,
-// and the authorities of all members. While the files are being replaced it
-// returns what it had.
+// TLS returns this node's certificate, with its CA in the chain, and the trusted peer CAs. While
+// the files are being replaced, it returns the previous values.
 func (i *PeerIdentity) TLS() (*tls.Certificate, *x509.CertPool, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -65,8 +64,8 @@ func (i *PeerIdentity) GossipKeys() ([][]byte, error) {
 	return i.keys, nil
 }
 
-// Pin is what a joining machine recognises this node by: the hash of the key of
-// the authority that signed its certificate.
+// Pin returns the hash of the key of the CA that signed this node's certificate. A joining machine
+// uses it to authenticate this node.
 func (i *PeerIdentity) Pin() (string, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -76,8 +75,8 @@ func (i *PeerIdentity) Pin() (string, error) {
 	return Pin(i.signer), nil
 }
 
-// load reads the files when one was replaced. With something loaded before, an
-// unreadable or half replaced set keeps it.
+// load reloads the files if one was replaced. If they are unreadable or only partly replaced, it
+// keeps the previous values, if any.
 func (i *PeerIdentity) load() error {
 	marks, err := i.marks()
 	if err == nil && slices.EqualFunc(marks, i.seen, fileMark.same) {
@@ -90,7 +89,7 @@ func (i *PeerIdentity) load() error {
 	case err == nil:
 		i.seen = marks
 	case i.cert == nil:
-		return fmt.Errorf("load the identity among members: %w", err)
+		return fmt.Errorf("load peer identity: %w", err)
 	}
 	return nil
 }
@@ -129,14 +128,14 @@ func (i *PeerIdentity) read() error {
 		}
 	}
 	if signer == nil {
-		return errors.New("the certificate is of an authority that is not trusted")
+		return errors.New("the certificate's CA is not trusted")
 	}
 	cert.Certificate = append(cert.Certificate, signer.Raw)
 	i.cert, i.pool, i.keys, i.signer = &cert, pool, p.gossip, signer
 	return nil
 }
 
-// Expires is when the certificate shown to members ends.
+// Expires returns when the peer certificate expires.
 func (i *PeerIdentity) Expires() time.Time {
 	i.mu.Lock()
 	defer i.mu.Unlock()

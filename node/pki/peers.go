@@ -15,29 +15,27 @@ import (
 )
 
 const (
-	// PeersFile holds all that members recognise each other by, in one file so
-	// that a rotation replaces it at once: the cluster's id, the authority that
-	// signs (certificate, then key), further authorities that are trusted, and
-	// the gossip keys. It is the same on every member.
+	// PeersFile contains the peer keys: the cluster ID, the signing peer CA (certificate, then
+	// key), other trusted peer CAs, and the gossip keys. They are in one file so that a rotation
+	// replaces them atomically. The file is equal on all members.
 	PeersFile = "peers.pem"
-	peerBase  = "peer" // this node's own certificate among them
+	peerBase  = "peer" // base name of this node's peer certificate
 
 	clusterBlock = "MOOT CLUSTER ID"
 	gossipBlock  = "MOOT GOSSIP KEY"
 
 	// GossipKeyBytes is the length of a gossip key: AES-256.
 	GossipKeyBytes = 32
-	// maxPeerParts bounds authorities and gossip keys. A rotation needs two.
+	// maxPeerParts limits the number of CAs and of gossip keys. A rotation needs two of each.
 	maxPeerParts = 4
 )
 
-// peers is what members recognise each other by. Its authority signs nothing
-// else: a Kubernetes client certificate makes nobody a member, and a member's
-// certificate nobody a client of the API.
+// peers is the content of [PeersFile]. The peer CA signs only peer certificates, so a Kubernetes
+// client cannot act as a member, and a peer certificate gives no access to the API.
 type peers struct {
-	cluster [sha256.Size]byte   // hash of the first authority's public key; stays when the authority changes
+	cluster [sha256.Size]byte   // hash of the first CA's public key; survives rotations
 	signer  *authority          // issues this node's certificate
-	trusted []*x509.Certificate // the signer's first
+	trusted []*x509.Certificate // starts with the signer's certificate
 	gossip  [][]byte            // the first encrypts, all decrypt
 }
 
@@ -67,12 +65,12 @@ func newPeerAuthority(now time.Time) (*authority, error) {
 func newGossipKey() ([]byte, error) {
 	key := make([]byte, GossipKeyBytes)
 	if _, err := rand.Read(key); err != nil {
-		return nil, fmt.Errorf("draw gossip key: %w", err)
+		return nil, fmt.Errorf("generate gossip key: %w", err)
 	}
 	return key, nil
 }
 
-// id is the cluster's name for messages and for the gossip.
+// id returns the cluster ID as text, for messages and for gossip.
 func (p *peers) id() string { return hex.EncodeToString(p.cluster[:16]) }
 
 func (p *peers) encode() ([]byte, error) {
@@ -108,7 +106,7 @@ func parsePeers(data []byte) (*peers, error) {
 		case certBlock:
 			cert, err := x509.ParseCertificate(block.Bytes)
 			if err != nil {
-				return nil, fmt.Errorf("parse authority: %w", err)
+				return nil, fmt.Errorf("parse CA certificate: %w", err)
 			}
 			p.trusted = append(p.trusted, cert)
 		case keyBlock:
@@ -125,7 +123,7 @@ func parsePeers(data []byte) (*peers, error) {
 	}
 	p.cluster = [sha256.Size]byte(cluster)
 	if len(p.trusted) == 0 || key == nil {
-		return nil, errors.New("no authority and key in it")
+		return nil, errors.New("no CA certificate and key in it")
 	}
 	p.signer = &authority{cert: p.trusted[0], key: key}
 	return p, p.valid()
@@ -136,13 +134,13 @@ func (p *peers) valid() error {
 	case !sameKey(p.signer.cert, p.signer.key):
 		return errKeyMismatch
 	case len(p.trusted) > maxPeerParts || len(p.gossip) > maxPeerParts:
-		return fmt.Errorf("more than %d authorities or gossip keys in it", maxPeerParts)
+		return fmt.Errorf("more than %d CAs or gossip keys in it", maxPeerParts)
 	case len(p.gossip) == 0:
 		return fmt.Errorf("no %q block in it", gossipBlock)
 	}
 	for _, cert := range p.trusted {
 		if !cert.IsCA {
-			return errors.New("not the certificate of an authority")
+			return errors.New("not a CA certificate")
 		}
 	}
 	for _, key := range p.gossip {
@@ -153,7 +151,7 @@ func (p *peers) valid() error {
 	return nil
 }
 
-// readPeers loads the file, nil when there is none.
+// readPeers loads [PeersFile]. It returns nil if the file does not exist.
 func readPeers(dir string) (*peers, error) {
 	path := filepath.Join(dir, PeersFile)
 	data, err := readFile(path)
@@ -167,8 +165,8 @@ func readPeers(dir string) (*peers, error) {
 	return p, nil
 }
 
-// ensurePeers loads what members recognise each other by, or makes it for a new
-// cluster, and keeps this node's certificate good.
+// ensurePeers loads the peer keys, or creates them for a new cluster. It issues this node's peer
+// certificate if necessary.
 func (e *ensurer) ensurePeers() error {
 	p, err := readPeers(e.dir)
 	if err != nil {
@@ -204,14 +202,13 @@ func (e *ensurer) ensurePeers() error {
 
 func peerLeaf(node string) leaf { return leaf{user: node, peer: true} }
 
-// Pin is the hash of an authority's public key, as a token carries it.
+// Pin returns the hash of a CA's public key, in the form that join tokens use.
 func Pin(cert *x509.Certificate) string {
 	sum := sha256.Sum256(cert.RawSubjectPublicKeyInfo)
 	return hex.EncodeToString(sum[:])
 }
 
-// ClusterID returns the id of the cluster that dir holds the keys of, empty
-// when it holds none.
+// ClusterID returns the ID of the cluster whose keys are in dir, or "" if there are none.
 func ClusterID(dir string) (string, error) {
 	p, err := readPeers(dir)
 	if err != nil || p == nil {
@@ -220,8 +217,7 @@ func ClusterID(dir string) (string, error) {
 	return p.id(), nil
 }
 
-// NewPeers makes what the members of a new cluster recognise each other by:
-// [Material.Peers].
+// NewPeers generates the peer keys of a new cluster, for [Material.Peers].
 func NewPeers(now time.Time) ([]byte, error) {
 	p, err := newPeers(now)
 	if err != nil {

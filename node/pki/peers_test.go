@@ -101,7 +101,7 @@ func TestMembersKnowEachOtherAndNobodyElse(t *testing.T) {
 	}
 }
 
-// A directory that the code before this wrote gets what is new.
+// Ensure adds the peer keys to a directory from a version that had none.
 func TestDirectoryOfOneNode(t *testing.T) {
 	dir := t.TempDir()
 	ensure(t, dir, testParams(), testTime())
@@ -123,8 +123,8 @@ func TestDirectoryOfOneNode(t *testing.T) {
 	}
 }
 
-// Through a rotation, members at this stage and at the next trust each other,
-// in every order, and both open what the other encrypts.
+// During a rotation, members at adjacent stages trust each other and can decrypt each other's
+// gossip.
 func TestStages(t *testing.T) {
 	firstDir := t.TempDir()
 	first := ensure(t, firstDir, testParams(), testTime())
@@ -193,7 +193,7 @@ func TestStages(t *testing.T) {
 		t.Errorf("in the next rotation, %d stages of this one: %v", reached, err)
 	}
 
-	// Who missed it all is a stranger, and a member again with a new grant.
+	// A node that missed the whole rotation is rejected until it gets a new grant.
 	lateDir := t.TempDir()
 	if err := Import(lateDir, before); err != nil {
 		t.Fatal(err)

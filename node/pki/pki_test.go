@@ -146,8 +146,8 @@ func TestReissue(t *testing.T) {
 		{"extra name", func(p *Params) time.Duration { p.ExtraSANs = nil; return 0 }, "apiserver.crt", "names or addresses changed"},
 		{"node name", func(p *Params) time.Duration { p.NodeName = "n2"; return 0 }, "kubelet.crt", "other identity"},
 		{"port", func(p *Params) time.Duration { p.APIPort = 7443; return 0 }, "scheduler.kubeconfig", "content changed"},
-		{"expires soon", func(*Params) time.Duration { return leafLife - renewBefore + time.Hour }, "apiserver.crt", "expires soon"},
-		{"expired", func(*Params) time.Duration { return leafLife + time.Hour }, "proxy.crt", "expired"},
+		{"expires soon", func(*Params) time.Duration { return leafLifetime - renewBefore + time.Hour }, "apiserver.crt", "expires soon"},
+		{"expired", func(*Params) time.Duration { return leafLifetime + time.Hour }, "proxy.crt", "expired"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -191,12 +191,12 @@ func TestKeyStaysWithOtherNames(t *testing.T) {
 	}
 }
 
-// A certificate never outlives its authority, and does not renew for ever when
-// the authority is what ends.
-func TestAuthorityEnds(t *testing.T) {
+// A certificate never outlives its CA, and is not renewed again and again when the CA is about to
+// expire.
+func TestCAExpires(t *testing.T) {
 	dir := t.TempDir()
 	ensure(t, dir, testParams(), testTime())
-	late := testTime().Add(authorityLife - 24*time.Hour)
+	late := testTime().Add(caLifetime - 24*time.Hour)
 	b := ensure(t, dir, testParams(), late)
 	if api, ca := readCert(t, b.APIServer.Cert), readCert(t, b.CA.Cert); api.NotAfter.After(ca.NotAfter) {
 		t.Errorf("certificate ends %s, after its authority", api.NotAfter)
@@ -204,8 +204,8 @@ func TestAuthorityEnds(t *testing.T) {
 	if b = ensure(t, dir, testParams(), late); len(b.Issued) != 0 {
 		t.Errorf("issued again: %v", b.Issued)
 	}
-	wantError(t, dir, testTime().Add(authorityLife+time.Hour), "expired", "check the clock")
-	wantError(t, dir, testTime().Add(-authorityLife/10), "set the clock")
+	wantError(t, dir, testTime().Add(caLifetime+time.Hour), "expired", "check the clock")
+	wantError(t, dir, testTime().Add(-caLifetime/10), "set the clock")
 	wantError(t, t.TempDir(), time.Unix(0, 0), "set it first")
 }
 

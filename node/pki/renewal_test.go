@@ -85,12 +85,11 @@ func TestRenewalThatFailsLeavesAPair(t *testing.T) {
 	}
 }
 
-// An authority whose certificate is removed gets another for the same key: all that
-// was issued stays good, and members that have the old and the new one accept each
-// other.
-func TestAuthorityIsRenewedWithItsKey(t *testing.T) {
+// A CA whose certificate is deleted gets a new one for the same key. Issued certificates stay
+// valid, and members with the old and the new one accept each other.
+func TestCAIsRenewedWithItsKey(t *testing.T) {
 	dir := t.TempDir()
-	late := testTime().Add(authorityLife - 30*24*time.Hour)
+	late := testTime().Add(caLifetime - 30*24*time.Hour)
 	ensure(t, dir, testParams(), testTime())
 	b := ensure(t, dir, testParams(), late)
 	old := filepath.Join(t.TempDir(), "ca.crt")
@@ -99,7 +98,7 @@ func TestAuthorityIsRenewedWithItsKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	ensure(t, dir, testParams(), late)
-	if ends := readCert(t, b.CA.Cert).NotAfter; !ends.Equal(late.Add(authorityLife)) {
+	if ends := readCert(t, b.CA.Cert).NotAfter; !ends.Equal(late.Add(caLifetime)) {
 		t.Errorf("the new certificate of the authority ends on %s", ends)
 	}
 	for _, server := range []*x509.Certificate{issued, readCert(t, b.APIServer.Cert)} {
@@ -117,7 +116,7 @@ func TestRenewalDue(t *testing.T) {
 		t.Error("nothing is due in a directory that cannot be read")
 	}
 	ensure(t, dir, testParams(), began)
-	last := began.Add(authorityLife - 24*time.Hour)
+	last := began.Add(caLifetime - 24*time.Hour)
 	for _, step := range []struct {
 		what string
 		at   time.Time
@@ -125,8 +124,8 @@ func TestRenewalDue(t *testing.T) {
 	}{
 		{"new", began, false},
 		{"issued while the clock was ahead", began.Add(-7 * 24 * time.Hour), true},
-		{"before the middle", began.Add(leafLife - renewBefore - time.Hour), false},
-		{"after the middle", began.Add(leafLife - renewBefore + time.Hour), true},
+		{"before the middle", began.Add(leafLifetime - renewBefore - time.Hour), false},
+		{"after the middle", began.Add(leafLifetime - renewBefore + time.Hour), true},
 		{"as old as the authority", last, true},
 	} {
 		if got := RenewalDue(dir, step.at); got != step.want {

@@ -10,19 +10,19 @@ import (
 	"time"
 )
 
-// Stages are the three states of a rotation of what members recognise each
-// other by, each the whole content of the file. Every member must have taken a
-// stage before the first takes the next; then no two of them ever disagree.
+// Stages are the three stages of a rotation of the peer keys. Each is the whole content of
+// [PeersFile]. All members must apply a stage before any member applies the next. Then any two
+// members always accept each other.
 type Stages struct {
-	Trust []byte // the new authority and gossip key are accepted; the old ones are used
+	Trust []byte // the new CA and gossip key are accepted; the old ones are used
 	Issue []byte // the new ones are used; the old ones are accepted
-	Drop  []byte // the new ones alone
+	Drop  []byte // only the new ones remain
 
-	Full *[3]Material `json:",omitempty"` // of a full rotation: all keys at these stages
+	Full *[3]Material `json:",omitempty"` // for a full rotation: all keys at each stage
 }
 
-// PlanRotation draws a new peer authority and a new gossip key and lays out how
-// to get there from what dir holds. It changes nothing.
+// PlanRotation generates a new peer CA and gossip key, and returns the stages that lead to them
+// from the keys in dir. It writes nothing.
 func PlanRotation(dir string, now time.Time) (Stages, error) {
 	old, err := readPeers(dir)
 	if err != nil {
@@ -58,8 +58,8 @@ func PlanRotation(dir string, now time.Time) (Stages, error) {
 	return s, nil
 }
 
-// Reached counts the stages that dir has been through: none to all 3, or 4 when
-// another rotation has begun there since.
+// Reached returns how many stages have been applied in dir: 0 to 3, or 4 if a later rotation has
+// begun there.
 func (s Stages) Reached(dir string) (int, error) {
 	have, err := readPeers(dir)
 	if err != nil || have == nil {
@@ -80,12 +80,11 @@ func (s Stages) Reached(dir string) (int, error) {
 	return 0, nil
 }
 
-// AdoptPeers replaces what members recognise each other by and issues this
-// node's certificate anew when its authority changed. It refuses another
-// cluster's with [ErrOtherCluster]. It may be called while the node runs;
-// [PeerIdentity] picks the change up.
+// AdoptPeers replaces the peer keys, and reissues this node's peer certificate if the signing CA
+// has changed. It returns [ErrOtherCluster] for the keys of another cluster. It may be called while
+// the node runs; [PeerIdentity] picks up the change.
 func AdoptPeers(dir string, data []byte, node string, now time.Time) error {
-	came, err := parsePeers(data)
+	incoming, err := parsePeers(data)
 	if err != nil {
 		return fmt.Errorf("adopt members' keys: %w", err)
 	}
@@ -93,17 +92,17 @@ func AdoptPeers(dir string, data []byte, node string, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	if have == nil || have.cluster != came.cluster {
+	if have == nil || have.cluster != incoming.cluster {
 		return fmt.Errorf("adopt members' keys in %s: %w", dir, ErrOtherCluster)
 	}
 	path := filepath.Join(dir, PeersFile)
-	if !have.equal(came) {
+	if !have.equal(incoming) {
 		if err := writeFile(path, data); err != nil {
 			return err
 		}
 	}
 	e := &ensurer{dir: dir, now: now, bundle: &Bundle{}}
-	_, err = e.ensurePair(peerBase, came.signer, peerLeaf(node))
+	_, err = e.ensurePair(peerBase, incoming.signer, peerLeaf(node))
 	return err
 }
 
@@ -113,8 +112,8 @@ func (p *peers) equal(o *peers) bool {
 		slices.EqualFunc(p.gossip, o.gossip, slices.Equal[[]byte])
 }
 
-// SealingKey derives from the Kubernetes authority's key, which every member
-// holds, a key to encrypt what only members may read.
+// SealingKey derives an encryption key for data that only members may read. It is based on the key
+// of the Kubernetes CA, which every member has.
 func (m Material) SealingKey() ([]byte, error) {
 	key, err := decodeKey(m.CAKey)
 	if err != nil {

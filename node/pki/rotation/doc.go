@@ -1,47 +1,48 @@
-// Package rotation walks a cluster's members through the replacement of what
-// they recognise each other by, without any of them ever refusing another.
+// Package rotation replaces the peer CA and the gossip key on all members, in stages, so that
+// members accept each other at all times.
 //
 // # Data flow
 //
-// A rotation is one replicated key, /moot/keys/rotation. [Runner.Start] plans
-// it ([pki.PlanRotation]) and writes its first stage. Every member's
-// [Runner.Run] sees the key, takes the stage's keys into its directory, puts
-// them to use and writes /moot/keys/taken/NAME. Once every registered member
-// has taken a stage, the leader writes the next: trust the new authority and
-// gossip key, use them, drop the old. A member that is away holds the rotation
-// up at its stage, not the cluster; it goes on when the member is back or was
-// removed.
+// A rotation is one replicated key, /moot/keys/rotation. [Runner.Start] plans it
+// ([pki.PlanRotation]) and writes the first stage. On every member, [Runner.Run] writes the stage's
+// keys to the key directory, starts using them and confirms that in /moot/keys/taken/NAME. When all
+// members have confirmed a stage, the leader writes the next. The stages are: trust the new CA and
+// gossip key, use them, drop the old ones. A member that is down blocks the rotation, but not the
+// cluster. The rotation continues when the member returns or is removed.
 //
 // # Full rotations
 //
-// [Runner.StartFull] also replaces the Kubernetes authorities and the service account key.
-// The stages are the same, but a member takes each by a restart, one member at a time; see
-// docs/adr/0009-full-rotation-restarts.md. Before the last stage the leader waits for clients
-// to read their new tokens.
+// [Runner.StartFull] also replaces the Kubernetes CAs and the service account key. The stages are
+// the same, but members apply each by restarting, one member at a time; see
+// docs/adr/0009-full-rotation-restarts.md. Before the last stage the leader waits for clients to
+// reload their tokens.
 //
-// # Machines that join meanwhile
+// # Machines that join during a rotation
 //
-// A machine gets the keys that the member has which lets it in, and that member
-// may be a stage behind. It is a member before it gets them, and is waited for as
-// one, also before its first start: changes reach the leader in the order in which
-// they were made, so with a member's word that it has taken a stage come all
-// machines that it gave the keys of the stage before. This needs that the words
-// are read before the register, that a word counts for the machine that gave it
-// and not for the next one by its name, and that no member ever goes back to an
-// earlier stage, whatever its replica says. Then no member is ever two stages
-// behind another.
+// A joining machine gets the keys of the member that admits it, and that member may be one stage
+// behind. The machine's member record is written before it gets the keys, so the rotation waits for
+// it even before its first start. A member's changes reach the leader in order. When the leader
+// sees a member's confirmation, it therefore also sees all machines that got the previous stage's
+// keys from that member. This relies on three rules:
+//
+//   - Confirmations are read before the member records.
+//   - A confirmation counts only for the machine that wrote it, not for a later
+//     machine with the same name.
+//   - A member never returns to an earlier stage, whatever its replica says.
+//
+// As a result, no member is ever two stages behind another.
 //
 // # Keys in the record
 //
-// The keys in the record are encrypted with one derived from the Kubernetes
-// authority's, which every member holds; they are taken out once all is done.
+// The keys in the rotation record are encrypted with a key derived from the Kubernetes CA's key,
+// which every member has. They are removed when the rotation is done.
 //
 // # Goroutines
 //
-// [Runner.Run] works in the caller's.
+// [Runner.Run] runs in the caller's goroutine.
 //
-// # What it refuses
+// # Limits
 //
-// To start a rotation while another is under way. It does not protect against
-// one who has the old keys: such a one is a member and is given the new ones.
+// Only one rotation can run at a time. A rotation does not protect against an attacker who has the
+// old keys: that attacker counts as a member and receives the new ones.
 package rotation

@@ -11,8 +11,8 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// Limits of the time for which a full rotation accepts the old keys after all members have
-// changed to the new ones. Kubernetes' client libraries read their token again every minute.
+// The grace period is how long a full rotation accepts the old keys after all members have switched
+// to the new ones. Kubernetes client libraries reload their token every minute.
 const (
 	DefaultGrace = 3 * time.Minute
 	MaxGrace     = 7 * 24 * time.Hour
@@ -21,24 +21,24 @@ const (
 // ErrRestart ends [Runner.Run] when the daemon has to restart to use other keys.
 var ErrRestart = errors.New("new keys are ready")
 
-// Kubernetes is what a full rotation needs of the daemon. Each method may be called more than once.
+// Kubernetes is the daemon's support for a full rotation. Each method may be called more than once.
 type Kubernetes interface {
 	// Ready reports whether the daemon has finished starting.
 	Ready() bool
-	// Prepare refuses a rotation that could not finish. Else it lists the credentials that
-	// their users will have to fetch again.
+	// Prepare returns an error if the rotation could not finish. Otherwise it lists the credentials
+	// that users will have to fetch again.
 	Prepare(ctx context.Context) (affected []string, err error)
 	// RenewTokens replaces the stored tokens that were signed with the old key.
 	RenewTokens(ctx context.Context) error
-	// DropAuthorities removes the old authorities from objects that still have them.
+	// DropAuthorities removes the old CAs from objects that still contain them.
 	DropAuthorities(ctx context.Context) error
 }
 
-// full is the part of the record that only a full rotation has. Its record has no keys where
-// older versions look for them, so these hold it up instead of taking half of it.
+// full holds the record's fields for a full rotation. record.Sealed is empty then, so members of
+// older versions block the rotation instead of applying half of it.
 type full struct {
-	// Sealed is pki.Stages, encrypted with the old and with the new sealing key: a member has
-	// one of the two. Gone once done.
+	// Sealed is pki.Stages, encrypted once with the old and once with the new sealing key, because
+	// a member has one of the two. It is removed when the rotation is done.
 	Sealed   [][]byte      `json:"sealed,omitempty"`
 	Grace    time.Duration `json:"grace"`
 	Affected []string      `json:"affected,omitempty"`
@@ -48,8 +48,8 @@ type full struct {
 	Problem   string            `json:"problem,omitempty"` // why the leader cannot finish the stage
 }
 
-// StartFull begins a rotation of all keys that members share. It returns [ErrUnderWay] when
-// one has not ended.
+// StartFull starts a rotation of all shared keys. It returns [ErrUnderWay] if a rotation is in
+// progress.
 func (r *Runner) StartFull(ctx context.Context, grace time.Duration) (Status, error) {
 	if grace < 0 || grace > MaxGrace {
 		return Status{}, fmt.Errorf("grace period %s: must be between 0s and %s", grace, MaxGrace)
@@ -78,14 +78,14 @@ func (r *Runner) StartFull(ctx context.Context, grace time.Duration) (Status, er
 	})
 }
 
-// finishStage does the leader's work once all members have taken a stage of a full rotation,
-// and reports whether the next may begin. mod is the revision of the record.
+// finishStage does the leader's work after all members have applied a stage of a full rotation. It
+// reports whether the next stage may begin. mod is the record's revision.
 func (r *Runner) finishStage(ctx context.Context, rec *record, mod int64) (bool, error) {
 	var err error
 	switch now := r.cfg.Now(); {
 	case rec.Stage == StageDrop:
 		if err = r.cfg.Kubernetes.DropAuthorities(ctx); err == nil {
-			err = r.noteDeparted(ctx, rec.Full)
+			err = r.noteRemovedMembers(ctx, rec.Full)
 		}
 	case rec.Stage != StageIssue:
 	case rec.Full.GraceEnds.IsZero(), rec.Full.GraceEnds.Sub(now) > rec.Full.Grace: // or the clock was set back
@@ -109,8 +109,8 @@ func (r *Runner) finishStage(ctx context.Context, rec *record, mod int64) (bool,
 	return false, err
 }
 
-// noteDeparted warns of machines that were members when the rotation began, and are no more.
-func (r *Runner) noteDeparted(ctx context.Context, f *full) error {
+// noteRemovedMembers adds a warning for each machine that was removed during the rotation.
+func (r *Runner) noteRemovedMembers(ctx context.Context, f *full) error {
 	members, err := r.cfg.Members(ctx)
 	if err != nil {
 		return err

@@ -5,9 +5,8 @@ import (
 	"testing"
 )
 
-// Whoever lets a machine in may be a stage behind, and the machine may be away
-// for as long as it likes between that and its first start: the rotation waits
-// for it where its keys still do.
+// The member that admits a machine may be a stage behind, and the machine may start much later. The
+// rotation waits at a stage at which the machine's keys still work.
 func TestJoinerOfAMemberThatIsBehind(t *testing.T) {
 	for _, at := range []Stage{StageTrust, StageIssue, StageDrop} {
 		t.Run(string(at), func(t *testing.T) {
@@ -41,8 +40,8 @@ func TestJoinerOfAMemberThatIsBehind(t *testing.T) {
 	}
 }
 
-// A joiner fills its replica from whom it likes, who may be behind the one that
-// let it in: what the record says there is over for the joiner.
+// A new member may copy its store from a member that is behind the one that admitted it. It must
+// not go back to the stage in that copy.
 func TestJoinerIsAheadOfItsReplica(t *testing.T) {
 	for _, at := range []Stage{StageTrust, StageIssue} {
 		t.Run(string(at), func(t *testing.T) {
@@ -71,7 +70,7 @@ func TestJoinerIsAheadOfItsReplica(t *testing.T) {
 	}
 }
 
-// So it is when the record there is of the rotation before.
+// The same holds if the copied record belongs to the previous rotation.
 func TestJoinerIsARotationAheadOfItsReplica(t *testing.T) {
 	c := newReplicas(t, "n1", "n2", "n3")
 	c.rotate("n1")
@@ -97,9 +96,9 @@ func TestJoinerIsARotationAheadOfItsReplica(t *testing.T) {
 	c.wantNewKeysAlone()
 }
 
-// A member's word that it has taken a stage comes after the machines that it let
-// in before: the leader must not see the word without them, however the two
-// reach it while it looks.
+// A member writes its confirmation after the records of the machines that it admitted earlier. The
+// leader must never see the confirmation without these records, even if they arrive between its
+// reads.
 func TestJoinerComesWhileTheLeaderLooks(t *testing.T) {
 	c := newReplicas(t, "n1", "n2")
 	c.rotate("n1")
@@ -115,7 +114,7 @@ func TestJoinerComesWhileTheLeaderLooks(t *testing.T) {
 	c.wantWhole()
 }
 
-// What a machine that is gone said by its name is not the word of the next one.
+// The confirmation of a removed machine does not count for the next machine with its name.
 func TestJoinerHasANameThatWasUsedBefore(t *testing.T) {
 	c := newReplicas(t, "n1", "n2", "n3")
 	c.rotate("n1")

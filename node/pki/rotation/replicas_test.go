@@ -16,8 +16,8 @@ import (
 
 const membersPrefix = "/moot/members/"
 
-// replicas is a cluster whose members each have a store of their own: what one
-// has reaches another when the test says so.
+// replicas is a cluster in which each member has a separate store. The test decides when changes
+// replicate.
 type replicas struct {
 	t        testing.TB
 	members  map[string]*member
@@ -72,8 +72,8 @@ func (c *replicas) machine(name string, keys *pki.Material) *member {
 	return m
 }
 
-// admit lets a new machine in as node/join does: it is registered before the keys
-// are read that it is given. It does not run yet.
+// admit admits a machine as node/join does: it writes the member record and then reads the keys.
+// The machine does not run yet.
 func (c *replicas) admit(name, by string) {
 	c.t.Helper()
 	via := c.members[by]
@@ -208,7 +208,7 @@ func (c *replicas) wantNewKeysAlone() {
 	}
 }
 
-// remove takes a member that is dead off the register.
+// remove deletes the record of a dead member.
 func (c *replicas) remove(name, by string) {
 	c.members[by].view.put(membersPrefix+name, nil)
 	delete(c.members, name)

@@ -243,7 +243,7 @@ func TestRestartDuringARotation(t *testing.T) {
 	}
 }
 
-func TestRemovedMemberHoldsNothingUp(t *testing.T) {
+func TestRemovedMemberDoesNotBlockRotation(t *testing.T) {
 	c := newCluster(t, "n1", "n2")
 	if _, err := c.runners["n1"].Start(t.Context()); err != nil {
 		t.Fatal(err)
@@ -259,9 +259,8 @@ func TestRemovedMemberHoldsNothingUp(t *testing.T) {
 	}
 }
 
-// What a failure to put keys to use, or a record of another's, must not do is
-// count as taken.
-func TestNotTaken(t *testing.T) {
+// A stage must not count as applied if using its keys failed or the record is foreign.
+func TestFailedStageIsNotConfirmed(t *testing.T) {
 	c := newCluster(t, "n1", "n2")
 	if _, err := c.runners["n1"].Start(t.Context()); err != nil {
 		t.Fatal(err)

@@ -21,18 +21,18 @@ const (
 	takenPrefix = "/moot/keys/taken/"
 )
 
-// record is the replicated state of a rotation. Stage only ever goes forward.
+// record is the replicated state of a rotation. Stage only moves forward.
 type record struct {
 	ID      string    `json:"id"`
 	Stage   Stage     `json:"stage"`
 	Started time.Time `json:"started"`
 	By      string    `json:"by"`
-	Sealed  []byte    `json:"sealed,omitempty"` // pki.Stages, encrypted; gone once done
+	Sealed  []byte    `json:"sealed,omitempty"` // pki.Stages, encrypted; removed when done
 	Full    *full     `json:"full,omitempty"`
 }
 
-// taken is a member's word that it works with the keys of a stage. It is the word
-// of the machine that has the name, not of one that had it before.
+// taken is a member's confirmation that it uses the keys of a stage. It counts only for the named
+// machine, not for another machine that gets the same node name.
 type taken struct {
 	ID      string `json:"id"`
 	Stage   Stage  `json:"stage"`
@@ -55,15 +55,14 @@ func (s Stage) next() Stage {
 	}
 }
 
-// Runner takes this member through rotations. Its methods may be called from
-// many goroutines.
+// Runner performs rotations on this member. It is safe for concurrent use.
 type Runner struct {
 	cfg  Config
-	done taken // what this process has put to use
+	done taken // the stage that this process has applied
 
 }
 
-// New returns a runner that starts nothing.
+// New returns a runner. It starts no goroutines.
 func New(cfg Config) (*Runner, error) {
 	switch {
 	case cfg.Name == "" || cfg.Machine == "" || cfg.Dir == "":
@@ -76,8 +75,8 @@ func New(cfg Config) (*Runner, error) {
 	return &Runner{cfg: cfg}, nil
 }
 
-// Run takes part in rotations until ctx ends, or returns [ErrRestart]. What else fails
-// is logged and tried again.
+// Run takes part in rotations until ctx ends or it returns [ErrRestart]. Other errors are logged
+// and retried.
 func (r *Runner) Run(ctx context.Context) error {
 	tick := time.NewTicker(r.cfg.Every)
 	defer tick.Stop()
@@ -89,7 +88,7 @@ func (r *Runner) Run(ctx context.Context) error {
 		}
 		if err != nil && ctx.Err() == nil {
 			if text := err.Error(); text != last { // once, not every interval
-				r.cfg.Log.Warn("keys could not be rotated further, trying again", "err", err)
+				r.cfg.Log.Warn("cannot advance key rotation, retrying", "err", err)
 				last = text
 			}
 		} else {
@@ -103,17 +102,17 @@ func (r *Runner) Run(ctx context.Context) error {
 	}
 }
 
-// step does what can be done now: take the stage, and as the leader write the
-// next one once all have taken this.
+// step applies the current stage. On the leader it also writes the next stage once all members have
+// confirmed the current one.
 func (r *Runner) step(ctx context.Context) error {
 	rec, mod, err := r.read(ctx)
 	if err != nil || rec == nil || rec.Stage == StageDone {
 		return err
 	}
-	if may, err := r.mayTake(ctx, rec); err != nil || !may {
+	if may, err := r.mayApply(ctx, rec); err != nil || !may {
 		return err
 	}
-	if err := r.take(ctx, rec); err != nil {
+	if err := r.apply(ctx, rec); err != nil {
 		return err
 	}
 	if !r.cfg.Leads() {
@@ -139,12 +138,12 @@ func (r *Runner) step(ctx context.Context) error {
 	if err != nil || !moved {
 		return err
 	}
-	r.cfg.Log.Info("rotation of members' keys moved on", "rotation", next.ID, "stage", string(next.Stage))
+	r.cfg.Log.Info("key rotation advanced to the next stage", "rotation", next.ID, "stage", string(next.Stage))
 	return nil
 }
 
-// mayTake reports whether it is this member's turn, or was.
-func (r *Runner) mayTake(ctx context.Context, rec *record) (bool, error) {
+// mayApply reports whether it is this member's turn to apply the stage, or whether it already has.
+func (r *Runner) mayApply(ctx context.Context, rec *record) (bool, error) {
 	s := Status{Stage: rec.Stage, All: rec.Full != nil}
 	switch {
 	case !s.InTurn():
@@ -156,16 +155,16 @@ func (r *Runner) mayTake(ctx context.Context, rec *record) (bool, error) {
 	return slices.Index(waiting, r.cfg.Name) <= 0, err
 }
 
-// take puts the stage's keys to use here, once, and says so.
-func (r *Runner) take(ctx context.Context, rec *record) error {
+// apply applies the stage's keys on this member, once, and writes the confirmation.
+func (r *Runner) apply(ctx context.Context, rec *record) error {
 	mine := taken{ID: rec.ID, Stage: rec.Stage, Machine: r.cfg.Machine}
 	if r.done != mine {
 		stages, err := r.unseal(rec)
 		if err != nil {
-			return fmt.Errorf("take keys of stage %s: %w", rec.Stage, err)
+			return fmt.Errorf("apply keys of stage %s: %w", rec.Stage, err)
 		}
 		if err := r.adopt(stages, rec.Stage); err != nil {
-			return fmt.Errorf("take keys of stage %s: %w", rec.Stage, err)
+			return fmt.Errorf("apply keys of stage %s: %w", rec.Stage, err)
 		}
 		if err := r.cfg.Taken(ctx, rec.Stage); err != nil {
 			return fmt.Errorf("use keys of stage %s: %w", rec.Stage, err)
@@ -187,14 +186,13 @@ func (r *Runner) take(ctx context.Context, rec *record) error {
 	if _, err := r.cfg.Store.Txn(ctx, store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: key, Value: value}}}); err != nil {
 		return fmt.Errorf("write own stage: %w", err)
 	}
-	r.cfg.Log.Info("took members' keys", "rotation", rec.ID, "stage", string(rec.Stage))
+	r.cfg.Log.Info("applied the keys of a rotation stage", "rotation", rec.ID, "stage", string(rec.Stage))
 	return nil
 }
 
-// adopt writes the keys of a stage, unless those here are further already: a
-// joiner's replica may come from a member that is behind the one that gave it
-// its keys. To go back would lock it out, as the others move on without it
-// until they know of it.
+// adopt writes the keys of a stage, unless the local keys are from a later stage. That happens if a
+// new member copies its store from a member that is behind the one that gave it its keys. Going
+// back would lock it out, because the others advance without it until they learn of it.
 func (r *Runner) adopt(stages pki.Stages, stage Stage) error {
 	reached, err := stages.Reached(r.cfg.Dir)
 	if err != nil || reached > stage.order()+1 {
@@ -213,7 +211,7 @@ func (r *Runner) adopt(stages pki.Stages, stage Stage) error {
 	return pki.AdoptPeers(r.cfg.Dir, data, r.cfg.Name, r.cfg.Now())
 }
 
-// waiting names the members that have not taken the record's stage.
+// waiting returns the members that have not confirmed the record's stage.
 func (r *Runner) waiting(ctx context.Context, rec *record) ([]string, error) {
 	if rec.Stage == StageDone {
 		return nil, nil
@@ -224,17 +222,17 @@ func (r *Runner) waiting(ctx context.Context, rec *record) ([]string, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read members' stages: %w", err)
 	}
-	// The register comes second: it holds whom a member let in before it gave its
-	// word, and who may have got the keys of the stage before.
+	// Read the member records second. They then include every machine that a member admitted before
+	// its confirmation, and that may have the keys of the previous stage.
 	members, err := r.cfg.Members(ctx)
 	if err != nil {
 		return nil, err
 	}
-	have := map[string]string{} // machines by names
+	have := map[string]string{} // machine IDs by name
 	for _, kv := range result.KVs {
 		var t taken
 		if err := json.Unmarshal(kv.Value, &t); err != nil {
-			continue // it says nothing
+			continue // an unreadable confirmation does not count
 		}
 		if t.ID == rec.ID && t.Stage.order() >= rec.Stage.order() {
 			have[strings.TrimPrefix(string(kv.Key), takenPrefix)] = t.Machine
@@ -249,7 +247,7 @@ func (r *Runner) waiting(ctx context.Context, rec *record) ([]string, error) {
 	return waiting, nil
 }
 
-// Start begins a rotation of the members' keys. It returns [ErrUnderWay] when one has not ended.
+// Start starts a rotation of the peer keys. It returns [ErrUnderWay] if a rotation is in progress.
 func (r *Runner) Start(ctx context.Context) (Status, error) {
 	return r.start(ctx, func(rec *record) error {
 		stages, err := pki.PlanRotation(r.cfg.Dir, r.cfg.Now())
@@ -265,7 +263,7 @@ func (r *Runner) Start(ctx context.Context) (Status, error) {
 	})
 }
 
-// start writes the record of a new rotation, which plan puts the keys into.
+// start writes the record of a new rotation. plan adds the keys to it.
 func (r *Runner) start(ctx context.Context, plan func(*record) error) (Status, error) {
 	rec, mod, err := r.read(ctx)
 	if err != nil {
@@ -276,7 +274,7 @@ func (r *Runner) start(ctx context.Context, plan func(*record) error) (Status, e
 	}
 	id := make([]byte, 8)
 	if _, err := rand.Read(id); err != nil {
-		return Status{}, fmt.Errorf("draw rotation id: %w", err)
+		return Status{}, fmt.Errorf("generate rotation ID: %w", err)
 	}
 	began := record{
 		ID: hex.EncodeToString(id), Stage: StageTrust, Started: r.cfg.Now().UTC().Truncate(time.Second),
@@ -295,7 +293,7 @@ func (r *Runner) start(ctx context.Context, plan func(*record) error) (Status, e
 	return r.Status(ctx)
 }
 
-// Status tells how far the last rotation is.
+// Status returns the progress of the latest rotation.
 func (r *Runner) Status(ctx context.Context) (Status, error) {
 	rec, _, err := r.read(ctx)
 	if err != nil || rec == nil {
@@ -330,7 +328,7 @@ func (r *Runner) read(ctx context.Context) (*record, int64, error) {
 	return &rec, result.KVs[0].ModRevision, nil
 }
 
-// write replaces the record if it is still as it was at revision mod.
+// write replaces the record if its revision is still mod.
 func (r *Runner) write(ctx context.Context, rec record, mod int64) (bool, error) {
 	value, err := json.Marshal(rec)
 	if err != nil {

@@ -15,8 +15,8 @@ const (
 	mostMembers   = 5
 )
 
-// Whatever order things happen in, nobody who was let in and not removed is
-// locked out, before its first start or after.
+// In any order of events, no machine that was admitted and not removed is locked out, before or
+// after its first start.
 func TestNobodyIsLockedOut(t *testing.T) {
 	for seed := range uint64(schedules) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

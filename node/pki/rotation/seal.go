@@ -10,7 +10,7 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// seal encrypts the stages for those who hold the keys.
+// seal encrypts the stages with the sealing key of keys.
 func seal(stages pki.Stages, keys pki.Material) ([]byte, error) {
 	data, err := json.Marshal(stages)
 	if err != nil {
@@ -51,7 +51,7 @@ func (r *Runner) unseal(rec *record) (pki.Stages, error) {
 	return pki.Stages{}, errors.New("the record holds no keys, or was encrypted with other keys than this member's")
 }
 
-// newBox is AES-GCM with a random nonce in front of each message.
+// newBox returns AES-GCM with a random nonce in front of each message.
 func newBox(keys pki.Material) (cipher.AEAD, error) {
 	key, err := keys.SealingKey()
 	if err != nil {
@@ -59,11 +59,11 @@ func newBox(keys pki.Material) (cipher.AEAD, error) {
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
-		return nil, fmt.Errorf("make cipher: %w", err)
+		return nil, fmt.Errorf("create cipher: %w", err)
 	}
 	box, err := cipher.NewGCMWithRandomNonce(block)
 	if err != nil {
-		return nil, fmt.Errorf("make cipher: %w", err)
+		return nil, fmt.Errorf("create cipher: %w", err)
 	}
 	return box, nil
 }

@@ -50,13 +50,13 @@ func (v *view) pull(from *view, n int) {
 			return
 		}
 		if !v.has[c.dot] {
-			v.take(c)
+			v.apply(c)
 			n--
 		}
 	}
 }
 
-func (v *view) take(c change) {
+func (v *view) apply(c change) {
 	v.has[c.dot] = true
 	v.changes = append(v.changes, c)
 	at, held := v.newest[c.key]
@@ -73,7 +73,7 @@ func (v *view) put(key string, value []byte) {
 			seq = c.seq
 		}
 	}
-	v.take(change{dot: dot{v.origin, seq + 1}, stamp: stamp + 1, key: key, value: value})
+	v.apply(change{dot: dot{v.origin, seq + 1}, stamp: stamp + 1, key: key, value: value})
 }
 
 // under returns what the keys from the first on and before the end hold.
