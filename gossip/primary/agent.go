@@ -16,15 +16,16 @@ import (
 // that this side is not primary.
 const changeTimeout = 6 * time.Second
 
-// Fence guards the pods of this node. No method waits for pods.
+// Fence stops this node's pods when their lease ends. No method waits for pods.
 type Fence interface {
 	// Report fills in Held, Wanted and Disarmed. It raises StopsWithin if an earlier daemon
 	// left a longer lease.
 	Report(*Report)
-	// Renew arms the fence with a lease and lets identities start. It ignores a lease that has
-	// expired. If the last one has, its pods stop regardless.
+	// Renew arms the fence with a lease and lets the granted identities start. It ignores a new
+	// lease that has already expired. If the previous lease has expired, its pods are stopped
+	// regardless.
 	Renew(start time.Duration, granted []string) error
-	// Disarm lets pods run without a lease, and lets identities start.
+	// Disarm lets pods run without a lease, and lets the granted identities start.
 	Disarm(granted []string) error
 	// Revoke ends the lease at once.
 	Revoke() error
@@ -38,7 +39,7 @@ type State struct {
 	Record   Record `json:"record"`
 }
 
-// Config is what an [Agent] needs.
+// Config configures an [Agent].
 type Config struct {
 	Self       Member
 	TieBreaker TieBreaker
@@ -48,16 +49,17 @@ type Config struct {
 	State State             // as last saved
 	Save  func(State) error // returns when it is on disk
 
-	// Upstream names the member through which this node reaches the leader: itself if it leads,
-	// empty during an election. The channel is closed when that may have changed.
+	// Upstream returns the member through which this node reaches the leader: its own name if it
+	// leads, or "" during an election. The channel is closed when that may have changed.
 	Upstream func() (name string, changed <-chan struct{})
 	Dial     func(ctx context.Context, name string) (net.Conn, error)
-	// Clock is the fence's: it cannot be set, and goes on while the machine is suspended.
+	// Clock is the fence's clock. It cannot be set, and keeps running while the machine is
+	// suspended.
 	Clock func() time.Duration
 	Log   *slog.Logger
 }
 
-// Agent is this node's part in the protocol. Its methods may be called from many goroutines.
+// Agent runs the protocol on this node. It is safe for concurrent use.
 type Agent struct {
 	cfg     Config
 	leader  *leader
@@ -73,23 +75,23 @@ type Agent struct {
 	older      []string      // members whose version lacks this protocol
 	leaving    bool          // this node wants to leave the component
 	promise    Report        // what it reported with its last promise
-	left       bool          // a component has formed that knows that it is leaving
+	left       bool          // a component has formed with the knowledge that this node is leaving
 	answered   time.Duration // when it last accepted or renewed, or started
 	confirmed  time.Duration // start of the last lease; 0: none
-	why        string        // this side is not primary
+	why        string        // why this side is not primary
 	warning    string        // from the leader
 	witnessID  string
 	witnessErr error
 }
 
-// New returns an agent. It takes no part before [Agent.Register] and [Agent.Run].
+// New returns an agent. It is inactive until [Agent.Register] and [Agent.Run] are called.
 func New(cfg Config) *Agent {
 	a := &Agent{cfg: cfg, state: cfg.State, hurry: wake.New(), answered: cfg.Clock()}
 	a.leader = newLeader(a)
 	return a
 }
 
-// Run takes part until ctx ends.
+// Run runs the protocol until ctx ends.
 func (a *Agent) Run(ctx context.Context) {
 	var group sync.WaitGroup
 	group.Go(func() { a.leader.run(ctx) })
@@ -98,8 +100,8 @@ func (a *Agent) Run(ctx context.Context) {
 	group.Wait()
 }
 
-// Register says which members the cluster has, alive or not, and which of them run a version
-// without this protocol. While there are any, the fence is disarmed and there is no component.
+// Register sets the cluster's members, alive or not. older names those whose version lacks this
+// protocol. While there are any, the fence is disarmed and there is no component.
 func (a *Agent) Register(members []Member, older []string) error {
 	a.handling.Lock()
 	defer a.handling.Unlock()
@@ -129,7 +131,7 @@ func (a *Agent) save(state State) error {
 	return nil
 }
 
-// Hurry asks the leader for the next renewals at once, as an identity is wanted or free.
+// Hurry asks the leader for an immediate renewal. Call it when an identity is wanted or freed.
 func (a *Agent) Hurry() { a.hurry.Fire() }
 
 // Subscribe returns a channel that fires when [Agent.Status] may have changed.
@@ -143,7 +145,8 @@ func (a *Agent) Confirm(ctx context.Context) error {
 }
 
 // Leave takes this node out of the component. When it returns nil, all members have stored that
-// it keeps its identities, and the fence is disarmed. Nothing more starts until [Agent.Stay].
+// this node keeps its identities, and the fence is disarmed. No more identities start here until
+// [Agent.Stay].
 func (a *Agent) Leave(ctx context.Context) error {
 	a.mu.Lock()
 	a.leaving = true
@@ -158,7 +161,8 @@ func (a *Agent) Stay() {
 	a.leaving, a.left = false, false
 }
 
-// await waits for renewals until doneLocked holds, or until they have stayed away for too long.
+// await waits until doneLocked returns true after a renewal. It fails if renewals stop for too
+// long.
 func (a *Agent) await(ctx context.Context, doneLocked func() bool) error {
 	renewed, cancel := a.renewed.Add()
 	defer cancel()
@@ -179,7 +183,7 @@ func (a *Agent) await(ctx context.Context, doneLocked func() bool) error {
 	}
 }
 
-// wait returns after d, or earlier with the signal or the end of ctx.
+// wait returns after d, when signal fires or when ctx ends, whichever is first.
 func wait(ctx context.Context, d time.Duration, signal <-chan struct{}) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

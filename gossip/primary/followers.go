@@ -45,7 +45,7 @@ func (l *leader) serve(h hello, s *stream) {
 		select {
 		case f.answers <- reply:
 		default:
-			return // nobody asked
+			return // an unrequested answer
 		}
 	}
 }
@@ -59,9 +59,9 @@ func (l *leader) drop(f *follower) {
 	l.wake.Fire()
 }
 
-// roster is all that a term depends on beside the answers.
+// roster is the input of a term, apart from the members' answers.
 type roster struct {
-	followers  []*follower // in order of name; none unless this node is among them
+	followers  []*follower // sorted by name; empty unless this node is among them
 	registered []Member
 	witness    string
 }
@@ -89,7 +89,8 @@ func (l *leader) roster() roster {
 	return r
 }
 
-// ask sends each follower its request and waits for all answers. It drops those that give none.
+// ask sends each follower its request and waits for all answers. It drops followers that do not
+// answer.
 func (l *leader) ask(ctx context.Context, followers []*follower, kind wire.Kind, requestFor func(i int) request) ([]answer, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()

@@ -28,9 +28,9 @@ type leader struct {
 	wake    wake.Signal
 	hurried atomic.Bool
 
-	// These belong to run.
-	attempted Term                     // the last one of this leader
-	expiry    map[string]time.Duration // when the pods of its absent members have stopped, by ID
+	// Only run uses these fields.
+	attempted Term                     // the last term that this leader proposed
+	expiry    map[string]time.Duration // when the pods of each absent member have stopped, by ID
 
 	mu        sync.Mutex
 	followers map[string]*follower // by ID
@@ -54,7 +54,7 @@ func (l *leader) run(ctx context.Context) {
 
 // lead runs one term. It returns nil when the next one is due.
 func (l *leader) lead(ctx context.Context, r roster) error {
-	// A first vote without promises spares the disks of a side that is not primary.
+	// Vote once without promises, so that a side that is not primary does not keep writing to disk.
 	answers, err := l.askAll(ctx, r.followers, msgQuery, request{})
 	if err != nil {
 		return err
@@ -89,10 +89,10 @@ func explain(err error, r roster, answers []answer) string {
 	return fmt.Sprintf("%v; bring the others back, or if all of them are off for good and no node has joined them, run: moot remove %s", err, strings.Join(missing, " "))
 }
 
-// wonVote is what an attempt is based on.
+// wonVote is the result of a successful vote, on which the proposal is based.
 type wonVote struct {
 	record  Record // the newest
-	witness string // that has to agree; empty: none
+	witness string // ID of the witness that has to agree; empty: none
 	seen    Term   // of the witness's record
 }
 
@@ -129,7 +129,8 @@ func (l *leader) vote(ctx context.Context, r roster, answers []answer) (v wonVot
 	return v, nil
 }
 
-// propose returns the attempt for the members to store, after all that has to come first.
+// propose repeats the vote, revokes fenced members and asks the witness if necessary. It returns
+// the record for the members to store.
 func (l *leader) propose(ctx context.Context, r roster, term Term, promises []answer) (Record, error) {
 	cfg := &l.agent.cfg
 	vote, err := l.vote(ctx, r, promises)
@@ -140,7 +141,7 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 	if base.Term.Compare(term) >= 0 {
 		return Record{}, errOldTerm
 	}
-	// A virtual machine that was paused with its clock believes that its lease goes on.
+	// A virtual machine that was paused together with its clock still considers its lease valid.
 	var fenced []*follower
 	for i, m := range reports {
 		if base.Fenced(m.ID) && !m.Disarmed && len(m.Held) > 0 {
@@ -160,7 +161,7 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 	return record, err
 }
 
-// trackLeases returns the function that notes when the pods of an absent member have stopped,
+// trackLeases returns a function that records when the pods of an absent member will have stopped,
 // and reports whether that time has passed.
 func (l *leader) trackLeases(base, term Term, promises []answer) func(Member) bool {
 	now, known := l.agent.cfg.Clock(), l.expiry
@@ -212,7 +213,7 @@ func (l *leader) renew(ctx context.Context, r roster, record Record, promises, l
 	}
 }
 
-// samePlace reports whether two answers of a member give it the same place in a record.
+// samePlace reports whether two answers of a member lead to the same entry in a record.
 func samePlace(before, now answer) bool {
 	return before.Leaving == now.Leaving && (!before.Parks() || now.Parks())
 }

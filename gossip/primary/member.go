@@ -11,8 +11,8 @@ import (
 	"github.com/mootkube/moot/gossip/wire"
 )
 
-// A member connects again after reconnectAfter; after failureBackoff if its own disk or fence
-// failed, since each try costs the others a term.
+// A member reconnects after reconnectAfter. If its own disk or fence failed, it waits for
+// failureBackoff, because each attempt forces a new term on the others.
 const (
 	reconnectAfter = 200 * time.Millisecond
 	failureBackoff = 3 * time.Second
@@ -90,7 +90,7 @@ func (a *Agent) followVia(ctx context.Context, upstream string) error {
 	}
 }
 
-// connect opens a stream. The leader follows itself, as any other member does.
+// connect opens a stream to the leader. The leader follows itself like any other member.
 func (a *Agent) connect(ctx context.Context, upstream string, group *sync.WaitGroup) (net.Conn, error) {
 	if upstream != a.cfg.Self.Name {
 		return a.dial(ctx, upstream)
@@ -100,7 +100,8 @@ func (a *Agent) connect(ctx context.Context, upstream string, group *sync.WaitGr
 	return near, nil
 }
 
-// awaitOtherUpstream ignores elections: the last leader renews leases until there is a next one.
+// awaitOtherUpstream waits until the upstream is another member. It ignores elections, so the
+// previous leader renews leases until there is a new one.
 func (a *Agent) awaitOtherUpstream(ctx context.Context, upstream string) {
 	for {
 		name, changed := a.cfg.Upstream()
@@ -180,7 +181,8 @@ func (a *Agent) answer(kind wire.Kind, r request) answer {
 	return reply
 }
 
-// renew takes a lease, or disarms the fence if no other component can replace this node's pods.
+// renew stores a new lease, or disarms the fence if no other component can replace this node's
+// pods.
 func (a *Agent) renew(state State, r request) error {
 	formedNow := !state.Record.Formed
 	if formedNow {

@@ -9,7 +9,7 @@ import (
 // Term numbers an attempt to form a component.
 type Term struct {
 	Number uint64 `json:"number"`
-	Leader string `json:"leader"` // its ID
+	Leader string `json:"leader"` // the leader's ID
 }
 
 // Compare orders terms by number, then by leader.
@@ -20,15 +20,16 @@ func (t Term) Compare(other Term) int {
 // Member is a node of the cluster.
 type Member struct {
 	Name string `json:"name"`
-	// ID belongs to the data directory: a machine that joins again has another.
+	// ID identifies the data directory. A machine that joins again gets a new ID.
 	ID string `json:"id"`
-	// StopsWithin is the time from the start of a lease until its pods have surely stopped.
+	// StopsWithin is the longest time from the start of a lease until the member's pods have
+	// stopped.
 	StopsWithin time.Duration `json:"stopsWithinNs,omitempty"`
 }
 
 // Component is a set of members. At most one of its tie-breakers is set.
 type Component struct {
-	Members []Member `json:"members"`           // in order of name
+	Members []Member `json:"members"`           // sorted by name
 	Decider string   `json:"decider,omitempty"` // ID of the member whose half wins a tie
 	Witness string   `json:"witness,omitempty"` // ID of the witness that decides a tie
 }
@@ -73,7 +74,7 @@ func (r Record) Form() Record {
 	return r
 }
 
-// Fenced reports whether a member can run no identity, as far as the record knows.
+// Fenced reports whether, according to the record, a member cannot be running any identity.
 func (r Record) Fenced(id string) bool {
 	return !includes(r.Newest().Members, id) && !includes(r.Absent, id) && !r.isParked(id)
 }

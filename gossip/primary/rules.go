@@ -13,7 +13,7 @@ type Report struct {
 	Held     []string `json:"held,omitempty"`   // identities that may be running on it
 	Wanted   []string `json:"wanted,omitempty"` // identities that wait to start there
 	Disarmed bool     `json:"disarmed,omitempty"`
-	// Leaving: it votes, but is not to be in the next component.
+	// Leaving is set if the member votes but is to be left out of the next component.
 	Leaving bool `json:"leaving,omitempty"`
 }
 
@@ -28,12 +28,12 @@ func membersOf(reports []Report) []Member {
 	return out
 }
 
-// Vote decides whether the members that are present may form the next component. It returns
-// the ID of the witness that has to agree, if any, or an error that says why they may not.
+// Vote decides whether the present members may form the next component. It returns the ID of the
+// witness that has to agree, if any, or an error with the reason why they may not.
 //
-// All registered members together always may. That forms the first component, and the
-// first after missing members were removed. Removing only some does not help: with their
-// votes, the others may have formed a component before.
+// If all registered members are present, they always may. This forms the first component, and the
+// first one after all missing members were removed. Removing only some of them does not help,
+// because the rest may have formed a component with their votes earlier.
 func (r Record) Vote(present, registered []Member) (witness string, err error) {
 	if len(without(registered, present)) == 0 {
 		return "", nil
@@ -71,8 +71,8 @@ func (r Record) Staying(reports []Report) []Member {
 	return membersOf(staying)
 }
 
-// Attempt returns the record that proposes a component. Expired reports whether the lease of
-// a member that is not present has surely ended, and its pods with it.
+// Attempt returns the record that proposes a component. expired reports whether the lease of an
+// absent member has certainly ended and its pods have stopped.
 func (r Record) Attempt(term Term, c Component, reports []Report, registered []Member, expired func(Member) bool) Record {
 	present := membersOf(reports)
 	next := Record{

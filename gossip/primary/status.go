@@ -6,26 +6,26 @@ import (
 	"strings"
 )
 
-// Status is what this node knows of the primary component. It may be some seconds old: use
+// Status is this node's view of the primary component. It may be a few seconds old, so call
 // [Agent.Confirm] before acting on it.
 type Status struct {
 	// Enforced is false while a member runs a version without this protocol.
 	Enforced bool   `json:"enforced"`
 	Primary  bool   `json:"primary"`
-	Why      string `json:"why,omitempty"` // it is not enforced, or not primary
+	Why      string `json:"why,omitempty"` // why Enforced or Primary is false
 
 	Members    []string   `json:"members,omitempty"` // of the last component known to have formed
 	TieBreaker TieBreaker `json:"tieBreaker,omitempty"`
 
-	// The primary side knows what the other members may be running.
-	Absent []string `json:"absent,omitempty"` // anything, until their leases end
-	Parked []string `json:"parked,omitempty"` // what they ran when their daemons were stopped
-	Fenced []string `json:"fenced,omitempty"` // nothing
+	// On the primary side, the other members are listed by the pods that they may be running.
+	Absent []string `json:"absent,omitempty"` // any, until their leases end
+	Parked []string `json:"parked,omitempty"` // those that ran when their daemons were stopped
+	Fenced []string `json:"fenced,omitempty"` // none
 
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// Status returns what this node knows.
+// Status returns this node's view.
 func (a *Agent) Status() Status {
 	a.mu.Lock()
 	defer a.mu.Unlock()

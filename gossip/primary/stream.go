@@ -18,7 +18,7 @@ const (
 	// From a member.
 	msgHello  wire.Kind = 1
 	msgAnswer wire.Kind = 2
-	msgHurry  wire.Kind = 3 // something waits for the next renewals
+	msgHurry  wire.Kind = 3 // requests an immediate renewal
 	// From the leader.
 	msgQuery   wire.Kind = 4
 	msgPromise wire.Kind = 5
@@ -52,8 +52,8 @@ type request struct {
 type answer struct {
 	Report
 	Clock time.Duration `json:"clock"`
-	// The rest answers a query or a promise. Idle is the time since the member last accepted or
-	// renewed: no lease of its components has started since then.
+	// The remaining fields answer a query or a promise. Idle is the time since the member last
+	// accepted or renewed. No lease of its components has started since then.
 	Idle     time.Duration `json:"idle,omitempty"`
 	Promised Term          `json:"promised,omitzero"`
 	Record   Record        `json:"record,omitzero"`

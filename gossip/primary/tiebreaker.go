@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// TieBreaker says which half goes on when a component splits evenly: one of the constants, or
-// "node:NAME". It is a flag's value.
+// TieBreaker selects the half that continues when a component splits evenly: one of the constants,
+// or "node:NAME". It is a flag value.
 type TieBreaker string
 
 // The tie-breakers that name no node.
@@ -40,8 +40,8 @@ func (t *TieBreaker) String() string { return string(*t) }
 // Type names the kind of value in a flag's help.
 func (*TieBreaker) Type() string { return "string" }
 
-// component applies the tie-breaker to members. The leader stands in for a node that is not
-// among them, and for a witness that has never answered.
+// component builds a component with this tie-breaker. The leader breaks ties instead if the named
+// node is not among the members, or if the witness has never answered.
 func (t TieBreaker) component(members []Member, leader, witness string) Component {
 	c := Component{Members: members}
 	named := slices.IndexFunc(members, func(m Member) bool { return string(t) == tieNodePrefix+m.Name })
@@ -73,13 +73,13 @@ func (c Component) tieBreaker() TieBreaker {
 
 // Witness keeps one record on a machine outside the cluster.
 type Witness interface {
-	// Read returns the witness's ID and record. One that lost its disk has another ID.
+	// Read returns the witness's ID and record. A witness that lost its disk has a new ID.
 	Read(ctx context.Context) (id string, record Record, err error)
 	// Replace stores next if the witness has this ID and its record is still of term seen.
 	Replace(ctx context.Context, id string, seen Term, next Record) error
 }
 
-// watchWitness learns the witness's ID, and notices a failure before there is a tie.
+// watchWitness polls the witness, to learn its ID and to report a failure before a tie occurs.
 func (a *Agent) watchWitness(ctx context.Context) {
 	for a.cfg.Witness != nil && ctx.Err() == nil {
 		ask, cancel := context.WithTimeout(ctx, witnessTimeout)

@@ -11,10 +11,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Cgroup is the directory of a pod's cgroup. One that is empty or gone has no processes.
+// Cgroup is the directory of a pod's cgroup. An empty or missing path has no processes.
 type Cgroup string
 
-// FindCgroup looks for the cgroup that the kubelet made for a pod, by either driver.
+// FindCgroup finds the cgroup that the kubelet created for a pod, with either cgroup driver.
 func FindCgroup(uid string) Cgroup { return findCgroup("/sys/fs/cgroup", uid) }
 
 func findCgroup(root, uid string) (found Cgroup) {
@@ -32,8 +32,8 @@ func findCgroup(root, uid string) (found Cgroup) {
 	return found
 }
 
-// processes lists the cgroup and all below it. It may be populated without a known process: one
-// in another PID namespace has the number 0, and a list may be unreadable.
+// processes lists the processes in the cgroup and its children. populated can be true without any
+// PIDs: a process in another PID namespace is listed as 0, and a list may be unreadable.
 func (c Cgroup) processes() (pids []int, populated bool) {
 	_ = filepath.WalkDir(string(c), func(dir string, entry fs.DirEntry, err error) error {
 		var list []byte
@@ -52,12 +52,13 @@ func (c Cgroup) processes() (pids []int, populated bool) {
 	return pids, populated
 }
 
-// meansEmpty is true if a cgroup is gone, or is threaded, so that a parent lists its processes.
+// meansEmpty reports whether err means that a cgroup is gone or threaded. The parent of a threaded
+// cgroup lists its processes.
 func meansEmpty(err error) bool {
 	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) || errors.Is(err, unix.EOPNOTSUPP)
 }
 
-// Populated reports whether any process of the pod is left. If it cannot tell, it says yes.
+// Populated reports whether any process of the pod is left. If it cannot tell, it returns true.
 func (c Cgroup) Populated() bool {
 	_, populated := c.processes()
 	return populated
@@ -66,7 +67,7 @@ func (c Cgroup) Populated() bool {
 // Kill sends SIGKILL to all processes of the pod, and reports whether it was [Cgroup.Populated].
 func (c Cgroup) Kill() bool {
 	pids, populated := c.processes()
-	// cgroup v2 has this file since Linux 5.14. It also gets what is being forked.
+	// cgroup v2 has this file since Linux 5.14. It also kills processes that are being forked.
 	if populated && os.WriteFile(filepath.Join(string(c), "cgroup.kill"), []byte("1"), 0) != nil {
 		for _, pid := range pids {
 			_ = unix.Kill(pid, unix.SIGKILL) // the next check finds what is left

@@ -12,17 +12,18 @@ import (
 
 const checkEvery = 200 * time.Millisecond
 
-// fence decides what to kill and when to reset. Its functions are all that it does to a machine.
+// fence decides what to kill and when to reset the machine. Its function fields perform all side
+// effects.
 type fence struct {
 	kill   func(Cgroup) (found bool)
 	feed   func(watchdog string) error
 	reboot func() error
 
 	state     State                    // the last one that could be read
-	surviving map[string]time.Duration // since when pods outlive SIGKILL, by UID
+	surviving map[string]time.Duration // since when each pod has survived SIGKILL, by UID
 }
 
-// check kills what must not run now.
+// check kills the pods that must not run now.
 func (f *fence) check(s State, now time.Duration) error {
 	before := f.surviving
 	f.surviving = map[string]time.Duration{}
@@ -68,7 +69,7 @@ func (f *fence) run(dir string) {
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for told := Problem(dir); ; <-tick.C {
-		// The clock comes first, or a delay between the two would hide a renewal.
+		// Read the clock before the state. Otherwise a delay between the two could hide a renewal.
 		done, err := f.step(dir, Now())
 		problem := ""
 		if err != nil {

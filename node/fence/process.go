@@ -15,12 +15,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Name is the first argument by which a program knows that it is to be the fence.
+// Name is the argv[0] that makes the binary run as the fence.
 const Name = "moot-fence"
 
 const startWithin = 10 * time.Second
 
-// Main is the fence's process. It returns the exit status.
+// Main runs the fence process and returns its exit status.
 func Main(dir string) int {
 	runtime.GOMAXPROCS(1)
 	// The fence works without these. With them it survives "pkill moot", and acts in time on a
@@ -43,7 +43,7 @@ func Main(dir string) int {
 		}
 		f.run(dir)
 		_ = lock.Close()
-		// The daemon may have listed a pod and seen the lock just before.
+		// The daemon may have added a pod and seen the lock just before it was released.
 		if !listsPods(dir) {
 			return 0
 		}
@@ -51,7 +51,7 @@ func Main(dir string) int {
 }
 
 func listsPods(dir string) bool {
-	s, _ := read(dir) // then it lists none
+	s, _ := read(dir) // an unreadable state lists no pods
 	return len(s.Pods) > 0
 }
 
@@ -66,8 +66,9 @@ func Running(dir string) bool {
 	return unix.FcntlFlock(lock.Fd(), unix.F_OFD_GETLK, &probe) == nil && probe.Type != unix.F_UNLCK
 }
 
-// Ensure starts program as the fence unless one runs. Call it after [Save]. It returns when the
-// fence runs or has found no pod to guard, and fails after [startWithin].
+// Ensure starts the binary at program as the fence, unless a fence is running. Call it after
+// [Save]. It returns when the fence runs or has found no pod to watch, and fails after
+// [startWithin].
 func Ensure(ctx context.Context, program, dir string) error {
 	if Running(dir) {
 		return nil
@@ -103,8 +104,8 @@ func start(ctx context.Context, program, dir string) (err error) {
 	return await(ctx, func() bool { return Running(dir) || ended.Load() && !listsPods(dir) })
 }
 
-// Stop ends the fence, which turns off its watchdog first, and deletes the state. The pods have
-// to be gone: nothing guards them afterwards.
+// Stop ends the fence, which first turns off its watchdog, and deletes the state. The pods must be
+// gone, because nothing fences them afterwards.
 func Stop(ctx context.Context, dir string) (err error) {
 	if Running(dir) {
 		if err = Save(dir, State{}); err == nil {

@@ -10,11 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Reset says how the machine is reset when the fence fails: one of the constants, or the path of
-// a watchdog device, which also covers the death of the fence itself. It is a flag's value.
+// Reset is the way to reset the machine if the fence fails: one of the constants, or the path of a
+// watchdog device. A watchdog also covers the death of the fence itself. Reset is a flag value.
 type Reset string
 
-// The ways that need no device.
+// The values that need no watchdog device.
 const (
 	ResetOff    Reset = "off"
 	ResetReboot Reset = "reboot"
@@ -22,11 +22,11 @@ const (
 
 const (
 	killMargin      = 1500 * time.Millisecond // for the fence to be scheduled and send its signals
-	resetAfter      = 5 * time.Second         // of a pod outliving SIGKILL
+	resetAfter      = 5 * time.Second         // how long a pod may survive SIGKILL
 	watchdogTimeout = 10 * time.Second
 )
 
-// Set parses a way to reset.
+// Set parses a flag value.
 func (r *Reset) Set(text string) error {
 	next := Reset(text)
 	if next != ResetOff && next != ResetReboot && next.Device() == "" {
@@ -41,7 +41,7 @@ func (r *Reset) String() string { return string(*r) }
 // Type names the kind of value in a flag's help.
 func (*Reset) Type() string { return "string" }
 
-// Device is the watchdog's path, empty if there is none.
+// Device returns the watchdog's path, or "" if there is none.
 func (r Reset) Device() string {
 	if strings.TrimRight(string(r), "0123456789") == "/dev/watchdog" {
 		return string(r)
@@ -66,8 +66,8 @@ func (r Reset) StopsWithin(lease time.Duration) time.Duration {
 // machine resets the real machine.
 type machine struct{ watchdog *os.File }
 
-// reboot does not sync: the pod's writes must not reach a volume that another node may have. In
-// a PID namespace it ends only that namespace.
+// reboot does not sync, because the pod's writes must not reach a volume that another node may now
+// use. In a PID namespace it ends only that namespace.
 func (*machine) reboot() error { return unix.Reboot(unix.LINUX_REBOOT_CMD_RESTART) }
 
 // feed keeps a watchdog from resetting the machine for another [watchdogTimeout]. An empty
@@ -95,7 +95,7 @@ func (m *machine) openWatchdog(device string) (err error) {
 		return fmt.Errorf("%w; another program may use it, such as systemd with RuntimeWatchdogSec", err)
 	}
 	fd, want := int(m.watchdog.Fd()), int(watchdogTimeout.Seconds())
-	_ = unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, want) // some have a fixed one, or round
+	_ = unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, want) // some devices have a fixed timeout, or round it
 	if seconds, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT); err != nil || seconds > want {
 		return errors.Join(fmt.Errorf("%s does not take a timeout of %s", device, watchdogTimeout), m.closeWatchdog())
 	}

@@ -1,11 +1,11 @@
 // Package fence kills the pods that must not run twice when their node's lease ends.
 //
-// The fence is a small process of its own, so it works when the daemon hangs or is gone. The
-// daemon writes a [State] to a directory that a reboot clears. The fence only reads it, so
-// neither ever waits for the other. It kills by cgroup and needs no container runtime. It ends
-// when no pod is listed. If the file is damaged or deleted, it keeps to what it read last.
+// The fence is a small separate process, so it works when the daemon hangs or is gone. The daemon
+// writes a [State] to a directory that a reboot clears. The fence only reads it, so neither ever
+// waits for the other. The fence kills by cgroup and needs no container runtime. It exits when no
+// pod is listed. If the file is damaged or deleted, it uses the last state that it read.
 //
-// A fence outlives upgrades of the daemon: fields of State may be added, never changed.
+// A fence outlives upgrades of the daemon, so fields of State may be added but never changed.
 package fence
 
 import (
@@ -26,18 +26,19 @@ import (
 // The files in the fence's directory.
 const (
 	stateFile   = "state.json"
-	lockFile    = "lock"    // held by the process
-	problemFile = "problem" // what keeps it from doing its job
+	lockFile    = "lock"    // locked by the fence process
+	problemFile = "problem" // the fence's current error, if any
 )
 
 var errDamaged = errors.New("the file is damaged")
 
-// Pod is a pod that the fence guards.
+// Pod is a pod that the fence watches.
 type Pod struct {
 	UID      string `json:"uid"`
 	Identity string `json:"identity"` // namespace/name
 	Cgroup   Cgroup `json:"cgroup"`
-	// Revoked: its lease has ended. It is killed whatever the node's lease is by now.
+	// Revoked is set if the pod's lease has ended. The pod is killed even if the node has a new
+	// lease.
 	Revoked bool `json:"revoked,omitempty"`
 }
 
@@ -108,11 +109,11 @@ func Save(dir string, s State) error {
 	return nil
 }
 
-// Problem says what keeps a running fence from doing its job, if anything.
+// Problem returns the current error of a running fence, or "".
 func Problem(dir string) string {
 	if !Running(dir) {
 		return ""
 	}
-	text, _ := os.ReadFile(filepath.Join(dir, problemFile)) // none
+	text, _ := os.ReadFile(filepath.Join(dir, problemFile)) // a missing file means no problem
 	return string(text)
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/mootkube/moot/node/fence"
 )
 
-// A leader's request to replace a pod may be under way for replaceWithin after the node has
-// returned. It fails if the pod has changed, so the node writes admittedAnnotation first.
+// A leader's request to replace a pod may still be in flight for replaceWithin after the node has
+// returned. The request fails if the pod has changed, so the node first writes admittedAnnotation.
 const (
 	replaceWithin      = time.Minute
 	admittedAnnotation = "moot.local/admitted-at"
@@ -44,8 +44,8 @@ func (p *Pods) Admit(ctx context.Context, namespace, name, uid string) error {
 	return fence.Ensure(ctx, p.cfg.Program, p.cfg.Locks.dir)
 }
 
-// lookUp finds a pod. The informer may be behind the kubelet's. Only pods that need a lock wait
-// for it, as their lock would be freed otherwise.
+// lookUp finds a pod. This informer may be behind the kubelet's. For a pod that needs a lock,
+// lookUp waits for the informer, because sync would otherwise free the lock.
 func (p *Pods) lookUp(ctx context.Context, namespace, name, uid string) (*corev1.Pod, error) {
 	changed, cancel := p.changed.Add()
 	defer cancel()
@@ -72,7 +72,7 @@ func (p *Pods) get(ctx context.Context, namespace, name, uid string) (*corev1.Po
 	return pod, err
 }
 
-// acquire gets the pod's identity, or returns when the pod no longer needs it.
+// acquire locks the pod's identity. It also returns when the pod no longer needs the lock.
 func (p *Pods) acquire(ctx context.Context, pod *corev1.Pod) error {
 	lock := fence.Pod{UID: string(pod.UID), Identity: identityOf(pod), Cgroup: p.findCgroup(string(pod.UID))}
 	err := p.awaitGrant(ctx, pod, lock)

@@ -10,13 +10,13 @@ import (
 	"github.com/mootkube/moot/node/fence"
 )
 
-// Locks are the identities that this node holds and wants. They are the [primary.Fence] of the
-// node, and the only writer of the fence's state.
+// Locks tracks the identities that this node holds and wants. It is the node's [primary.Fence] and
+// the only writer of the fence's state.
 type Locks struct {
 	dir     string
 	lease   time.Duration
 	now     func() time.Duration
-	changed wake.All // the pods in state
+	changed wake.All // fires when the pods in state change
 
 	mu     sync.Mutex
 	state  fence.State
@@ -24,7 +24,7 @@ type Locks struct {
 	leased time.Duration        // since when this daemon has had a lease without a gap; 0: never
 }
 
-// OpenLocks takes over what an earlier daemon left in the fence's directory.
+// OpenLocks loads the state that an earlier daemon left in the fence's directory.
 func OpenLocks(dir string, lease time.Duration, reset fence.Reset) (*Locks, error) {
 	state, err := fence.Load(dir)
 	if err != nil {
@@ -34,8 +34,8 @@ func OpenLocks(dir string, lease time.Duration, reset fence.Reset) (*Locks, erro
 	return &Locks{dir: dir, lease: lease, now: fence.Now, state: state, wanted: map[string]fence.Pod{}}, nil
 }
 
-// update changes the state, for the fence first. It revokes the pods of an expired lease before,
-// so that no change can revive them.
+// update changes the state, first on disk for the fence and then in memory. If the lease has
+// expired, it revokes the pods before the change, so that no change can revive them.
 func (l *Locks) update(change func(*fence.State)) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,7 +74,8 @@ func (l *Locks) currentLocked() fence.State {
 	return s
 }
 
-// holds reports whether a pod keeps others from its identity: a revoked one does until it is dead.
+// holds reports whether a pod blocks its identity for others. A revoked pod does until its
+// processes are gone.
 func holds(pod fence.Pod) bool { return !pod.Revoked || pod.Cgroup.Populated() }
 
 // Report implements [primary.Fence].
@@ -162,7 +163,7 @@ func (l *Locks) returnedWithin(d time.Duration) bool {
 	return l.leased != 0 && l.now()-l.leased < d
 }
 
-// adopt puts a pod under the fence that runs without a grant.
+// adopt adds a pod that is already running without a grant to the fence.
 func (l *Locks) adopt(pod fence.Pod) error {
 	return l.update(func(s *fence.State) {
 		if !slices.ContainsFunc(s.Pods, hasUID(pod.UID)) {
@@ -171,12 +172,12 @@ func (l *Locks) adopt(pod fence.Pod) error {
 	})
 }
 
-// release takes a pod from the fence and frees its identity.
+// release removes a pod from the fence and frees its identity.
 func (l *Locks) release(uid string) error {
 	return l.update(func(s *fence.State) { s.Pods = slices.DeleteFunc(s.Pods, hasUID(uid)) })
 }
 
-// AtRisk lists the pods that the fence will kill if the daemon stays away.
+// AtRisk lists the pods that the fence will kill if the daemon stays down.
 func (l *Locks) AtRisk() (identities []string) {
 	s := l.current()
 	for _, pod := range s.Pods {

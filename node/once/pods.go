@@ -1,9 +1,9 @@
-// Package once looks after this node's pods whose partition policy is "once".
+// Package once manages this node's pods whose partition policy is "once".
 //
-// A pod's identity is its namespace and name. Before the kubelet creates a sandbox or a
-// container, [Pods.Admit] waits until the primary component has granted the identity and the
-// fence knows the pod. [Pods.Run] frees the identity when the pod's processes are gone. [Locks]
-// stand between these two, package primary and package fence.
+// A pod's identity is its namespace and name. Before the kubelet creates a sandbox or a container,
+// [Pods.Admit] waits until the primary component has granted the identity and the fence knows the
+// pod. [Pods.Run] frees the identity when the pod's processes are gone. [Locks] connects both to
+// package primary and package fence.
 //
 // Pods.Run owns all goroutines.
 package once
@@ -40,32 +40,32 @@ type Component interface {
 	Hurry()
 }
 
-// Config is what [Pods] needs.
+// Config configures [Pods].
 type Config struct {
 	Node      string
 	Client    kubernetes.Interface
 	Locks     *Locks
 	Component Component
-	Program   string // that runs as the fence
+	Program   string // the binary that runs as the fence
 	Log       *slog.Logger
 }
 
-// Pods keeps the locks in step with the node's pods.
+// Pods keeps the locks in sync with the node's pods.
 type Pods struct {
 	cfg        Config
 	informer   cache.SharedIndexInformer
-	changed    wake.All // the informer's pods
+	changed    wake.All // fires when the informer's pods change
 	findCgroup func(uid string) fence.Cgroup
 	events     record.EventRecorder // set before the informer has a pod
-	stopped    map[string]bool      // UIDs for which an Event says so; belongs to Run
+	stopped    map[string]bool      // UIDs whose stop was reported in an Event; used only by Run
 
 	mu      sync.Mutex
-	seen    map[string]bool // UIDs that were checked for processes from before
+	seen    map[string]bool // UIDs that were checked for processes that were already running
 	waiting map[string]bool // identities
 	failure error           // of the last sync
 }
 
-// New starts nothing.
+// New returns a Pods. It starts no goroutines.
 func New(cfg Config) (*Pods, error) {
 	p := &Pods{cfg: cfg, findCgroup: fence.FindCgroup, seen: map[string]bool{}, waiting: map[string]bool{}}
 	p.informer = coreinformers.NewFilteredPodInformer(cfg.Client, "", 0, nil, func(o *metav1.ListOptions) {
@@ -79,7 +79,7 @@ func New(cfg Config) (*Pods, error) {
 	return p, nil
 }
 
-// strip keeps of a pod who it is, its policy and its phase.
+// strip reduces a pod to its identity, policy and phase.
 func strip(obj any) (any, error) {
 	pod, ok := obj.(*corev1.Pod)
 	if !ok {
@@ -111,7 +111,7 @@ func (p *Pods) cached(identity, uid string) *corev1.Pod {
 	return nil
 }
 
-// Run works until ctx ends. It calls ready when all running pods are under the fence.
+// Run works until ctx ends. It calls ready when the fence knows all running pods.
 func (p *Pods) Run(ctx context.Context, ready func()) error {
 	events := record.NewBroadcaster(record.WithContext(ctx))
 	defer events.Shutdown()

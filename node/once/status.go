@@ -9,7 +9,7 @@ import (
 	"github.com/mootkube/moot/node/fence"
 )
 
-// Status says which side this node is on, and what that means for its pods.
+// Status shows whether this node is on the primary side, and what that means for its pods.
 type Status struct {
 	primary.Status
 	Running int       `json:"running"`           // pods that hold an identity
@@ -17,7 +17,7 @@ type Status struct {
 	Waiting []Waiting `json:"waiting,omitempty"`
 }
 
-// Waiting is a pod that does not start yet.
+// Waiting is a pod that cannot start yet.
 type Waiting struct {
 	Pod string `json:"pod"` // namespace/name
 	Why string `json:"why"`

@@ -105,7 +105,8 @@ func (c *Client) call(ctx context.Context, method string, body []byte) ([]byte, 
 	if err != nil {
 		return nil, err
 	}
-	// The transport goes on connecting after ctx has ended: for ever, if the witness is frozen.
+	// Otherwise the transport keeps connecting after ctx has ended, forever if the witness is
+	// frozen.
 	defer c.transport.CloseIdleConnections()
 	response, err := c.transport.RoundTrip(request)
 	if err != nil {

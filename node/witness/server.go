@@ -1,7 +1,7 @@
 // Package witness breaks ties between two halves of a cluster, from a third machine.
 //
-// For each cluster it stores one [primary.Record], and replaces it only for a caller that has
-// seen it. It speaks HTTPS, and holds no key or object of a cluster.
+// It stores one [primary.Record] per cluster, and replaces it only for a caller that has seen the
+// current record. It speaks HTTPS and never has a cluster's keys or objects.
 package witness
 
 import (
@@ -38,7 +38,7 @@ const (
 	maxName     = 256 // bytes in the name of a cluster
 )
 
-// stored is one file, so that the ID is lost with the records.
+// stored is the content of the witness's only file. Losing the records therefore also loses the ID.
 type stored struct {
 	ID      string                    `json:"id"`
 	Token   string                    `json:"token"`
@@ -120,7 +120,7 @@ func (s *Server) Close() error {
 	return s.lock.Close()
 }
 
-// Token is the one that was made with the directory.
+// Token returns the token that was generated when the directory was set up.
 func (s *Server) Token() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,10 +151,11 @@ func (s *Server) read(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	answer := message{ID: s.stored.ID, Record: s.stored.Records[r.PathValue("cluster")]}
 	s.mu.Unlock()
-	_ = json.NewEncoder(w).Encode(answer) // the caller has hung up
+	_ = json.NewEncoder(w).Encode(answer) // fails only if the client has disconnected
 }
 
-// parseReplace accepts only what can be read back, after a restart too.
+// parseReplace parses a replace request. It accepts only records that can be read back, also after
+// a restart.
 func parseReplace(cluster string, body io.Reader) (m message, err error) {
 	if len(cluster) > maxName || !utf8.ValidString(cluster) { // JSON would store another name
 		return m, fmt.Errorf("the name of a cluster must be text of at most %d bytes", maxName)

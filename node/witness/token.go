@@ -17,7 +17,7 @@ const minTokenLength = 20
 
 var errToken = errors.New("the witness and this node have different tokens")
 
-// CheckToken says what is wrong with a token.
+// CheckToken returns an error if a token is invalid.
 func CheckToken(token string) error {
 	if len(token) < minTokenLength || strings.ContainsFunc(token, unicode.IsSpace) {
 		return fmt.Errorf("the witness's token must be one word of at least %d characters", minTokenLength)
@@ -25,8 +25,8 @@ func CheckToken(token string) error {
 	return nil
 }
 
-// tlsConfig is for both ends. Each derives the same key from the token and accepts only that,
-// so there is no certificate to distribute, and none that expires.
+// tlsConfig returns the TLS configuration for both client and server. Each derives the same key
+// from the token and accepts only that key, so no certificate has to be distributed or renewed.
 func tlsConfig(token string) (*tls.Config, error) {
 	if err := CheckToken(token); err != nil {
 		return nil, err
@@ -39,7 +39,7 @@ func tlsConfig(token string) (*tls.Config, error) {
 	public := key.Public().(ed25519.PublicKey)
 	cert, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, key)
 	if err != nil {
-		return nil, fmt.Errorf("make certificate: %w", err)
+		return nil, fmt.Errorf("create certificate: %w", err)
 	}
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
