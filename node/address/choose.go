@@ -12,31 +12,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// quality says how far an address can be counted on, the best first.
+// quality ranks addresses by reliability, best first.
 type quality int
 
 const (
 	stable     quality = iota
-	tentative          // the kernel still asks whether another machine has it
-	deprecated         // its network is being given up
+	tentative          // duplicate address detection is still running
+	deprecated         // its prefix is being phased out
 	temporary          // the kernel replaces it every day, for privacy
 	duplicate          // another machine has it
 )
 
-// entry is an address that an interface has.
+// entry is one address of an interface.
 type entry struct {
 	ip      netip.Addr
 	link    int // index of the interface
 	quality quality
 }
 
-// Host is what a machine's interfaces have, without the stand-ins.
+// Host lists the addresses of a machine's interfaces, except the stand-in interfaces.
 type Host struct {
 	entries []entry
-	sources []netip.Addr // what the kernel sends from along the default routes
+	sources []netip.Addr // source addresses of the default routes
 }
 
-// Look reads the addresses of this machine. Nothing is sent.
+// Look reads this machine's addresses. It sends no packets.
 func Look() (Host, error) {
 	list, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	for range 3 {
@@ -69,7 +69,7 @@ func qualityOf(v6 bool, flags int) quality {
 	switch {
 	case flags&unix.IFA_F_DADFAILED != 0:
 		return duplicate
-	case v6 && flags&unix.IFA_F_TEMPORARY != 0: // the same bit says "secondary" of IPv4
+	case v6 && flags&unix.IFA_F_TEMPORARY != 0: // for IPv4 the same bit means "secondary"
 		return temporary
 	case flags&unix.IFA_F_DEPRECATED != 0:
 		return deprecated
@@ -79,8 +79,8 @@ func qualityOf(v6 bool, flags int) quality {
 	return stable
 }
 
-// source is the address that the kernel sends from along the default route, which it
-// is asked for with an address that is for documentation only.
+// source returns the source address of the default route. It asks the kernel for the route to an
+// address that is reserved for documentation.
 func source(v6 bool) (netip.Addr, bool) {
 	far := net.IPv4(192, 0, 2, 1)
 	if v6 {
@@ -106,12 +106,16 @@ func (h Host) find(ip netip.Addr) *entry {
 	return nil
 }
 
-// Choose picks the address that a node is reached at, of one family. That is the
-// one it had before, as long as an interface has it: the default route may lead
-// through another card today. Else it is the one of the default route, else the
-// one it had before although no interface has it now, for a machine has to start
-// without its network too, else the only one there is. eligible says which may be
-// the node's: those of pods and Services may not.
+// Choose picks the node's address of one family. It takes the first of:
+//
+//  1. the previous address, if an interface still has it, even if the default
+//     route now uses another interface;
+//  2. the address of the default route;
+//  3. the previous address although no interface has it, because a machine
+//     must be able to start without its network;
+//  4. the only address of the best quality.
+//
+// eligible filters the candidates; it excludes the addresses of pods and Services.
 func (h Host) Choose(v6 bool, before []netip.Addr, eligible func(netip.Addr) bool) (netip.Addr, error) {
 	last := slices.IndexFunc(before, func(ip netip.Addr) bool { return ip.Is6() == v6 })
 	if last >= 0 {
@@ -132,9 +136,9 @@ func (h Host) Choose(v6 bool, before []netip.Addr, eligible func(netip.Addr) boo
 	return found[0].ip, nil
 }
 
-// routed is the address that other machines should know which this one reaches
-// through its default route. What the kernel sends from is often a temporary
-// address; another one of the same interface is there to be reached at.
+// routed returns the address at which machines behind the default route should reach this one. The
+// route's source address is often temporary. In that case routed picks a better address of the same
+// interface.
 func (h Host) routed(v6 bool, eligible func(netip.Addr) bool) (netip.Addr, bool) {
 	i := slices.IndexFunc(h.sources, func(ip netip.Addr) bool { return ip.Is6() == v6 && eligible(ip) })
 	if i < 0 {
@@ -148,8 +152,8 @@ func (h Host) routed(v6 bool, eligible func(netip.Addr) bool) (netip.Addr, bool)
 		return from.ip, true
 	}
 	others := h.best(v6, func(ip netip.Addr) bool { e := h.find(ip); return e.link == from.link && eligible(ip) })
-	far := func(e entry) int { // from what the kernel chose
-		for i, bits := range []int{64, 7} { // one network; both global, or both unique local
+	far := func(e entry) int { // distance from the kernel's choice
+		for i, bits := range []int{64, 7} { // same network; both global, or both unique local
 			if network, err := from.ip.Prefix(bits); err == nil && network.Contains(e.ip) {
 				return i
 			}
@@ -161,7 +165,7 @@ func (h Host) routed(v6 bool, eligible func(netip.Addr) bool) (netip.Addr, bool)
 	}).ip, true
 }
 
-// best returns the addresses of the best quality there is.
+// best returns the eligible addresses with the best quality.
 func (h Host) best(v6 bool, eligible func(netip.Addr) bool) []entry {
 	var found []entry
 	for _, e := range h.entries {
@@ -178,7 +182,7 @@ func (h Host) best(v6 bool, eligible func(netip.Addr) bool) []entry {
 	return found
 }
 
-// Family is the name of an address family.
+// Family returns the name of an address family.
 func Family(v6 bool) string {
 	if v6 {
 		return "IPv6"

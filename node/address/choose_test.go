@@ -112,7 +112,7 @@ func TestAddressOverTime(t *testing.T) {
 		"starts without a network":  {looks: []at{{0, ""}, {5, "eth0 192.0.2.7, via 192.0.2.7"}, {24, "eth0 192.0.2.7, via 192.0.2.7"}, {25, "eth0 192.0.2.7, via 192.0.2.7"}}, moves: "192.0.2.7", stands: []int{0, 5, 24, 25}},
 		"the user's own, elsewhere": {fixed: true, looks: []at{{0, "eth0 192.0.2.1"}, {10, "eth0 192.0.2.7, via 192.0.2.7"}, {90, "eth0 192.0.2.7, via 192.0.2.7"}}, stands: []int{90}},
 	} {
-		s := state{ip: netip.MustParseAddr("192.0.2.1"), eligible: eligible, delays: patience()}
+		s := state{ip: netip.MustParseAddr("192.0.2.1"), eligible: eligible, delays: defaultDelays()}
 		if c.fixed {
 			s.eligible = nil
 		}
@@ -120,7 +120,7 @@ func TestAddressOverTime(t *testing.T) {
 		var stands []int
 		for i, look := range c.looks {
 			next := s.step(began.Add(time.Duration(look.second)*time.Second), host(t, look.host))
-			if s.standing {
+			if s.useStandIn {
 				stands = append(stands, look.second)
 			}
 			want := ""

@@ -1,11 +1,10 @@
-// Package address knows at which address other machines reach a node. [Host]
-// chooses it, [Watcher] looks after it while the daemon runs.
+// Package address determines the address at which other machines reach a node. [Host] chooses it,
+// and [Watcher] monitors it while the daemon runs.
 //
-// A node keeps its address as long as an interface has it. When none has, a
-// stand-in interface takes it: pods and the API on this machine need it, also
-// while a cable is pulled. When the machine is reached at another address
-// instead, the watcher ends with a [ChangedError], and the daemon starts again
-// with the new one.
+// A node keeps its address as long as an interface has it. If none has, a dummy interface (the
+// stand-in) gets the address, because local pods and the API need it even while a cable is
+// unplugged. If the machine gets another address instead, the watcher returns a [ChangedError], and
+// the daemon restarts with the new address.
 //
-// Goroutines: [Watcher.Run] has two for the kernel's messages, which end with it.
+// Goroutines: [Watcher.Run] starts a few for netlink messages. They end with it.
 package address

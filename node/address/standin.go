@@ -14,7 +14,7 @@ import (
 // standInLink is the interface that has a node's address while no other does.
 const standInLink = "moot-standin"
 
-// standInFor names the stand-in of an address: each family has its own.
+// standInFor returns the name of the stand-in interface for an address. There is one per family.
 func standInFor(ip netip.Addr) string {
 	if ip.Is6() {
 		return standInLink + "6"
@@ -22,7 +22,7 @@ func standInFor(ip netip.Addr) string {
 	return standInLink
 }
 
-// standInLinks are the indexes of the stand-ins there are.
+// standInLinks returns the indexes of the existing stand-in interfaces.
 func standInLinks() []int {
 	var out []int
 	for _, name := range []string{standInLink, standInLink + "6"} {
@@ -33,7 +33,7 @@ func standInLinks() []int {
 	return out
 }
 
-// addStandIn gives an address to a stand-in, unless one of an earlier start has it.
+// addStandIn creates a stand-in interface with the address, unless an earlier daemon left one.
 func addStandIn(ip netip.Addr) error {
 	if link, err := netlink.LinkByName(standInFor(ip)); err == nil {
 		have, err := netlink.AddrList(link, netlink.FAMILY_ALL)
@@ -44,7 +44,7 @@ func addStandIn(ip netip.Addr) error {
 	if err := removeStandIn(ip); err != nil { // it may have some older address
 		return err
 	}
-	// A small kernel may lack dummy interfaces; a bridge without ports is as good.
+	// A small kernel may lack dummy interfaces. A bridge without ports works too.
 	named := netlink.LinkAttrs{Name: standInFor(ip)}
 	var link netlink.Link = &netlink.Dummy{LinkAttrs: named}
 	err := netlink.LinkAdd(link)

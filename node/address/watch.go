@@ -13,49 +13,49 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// delays say how long an address is missed before something is done about it.
+// delays are the times to wait after the address has disappeared.
 type delays struct {
-	standIn time.Duration // a stand-in has it
-	move    time.Duration // its interface has another address: the node moves there
-	leave   time.Duration // only another interface has one: a cable may have been pulled
+	standIn time.Duration // until a stand-in interface gets it
+	move    time.Duration // until the node moves to a new address of the same interface
+	leave   time.Duration // until it moves to another interface; a cable may just be unplugged
 }
 
-// patience is long enough for a lease that is lost and renewed with the same
-// address, and has a node at its new one within a minute.
-func patience() delays {
+// defaultDelays returns delays that are long enough for a DHCP lease to be renewed with the same
+// address, but still move a node to a new address within a minute.
+func defaultDelays() delays {
 	return delays{standIn: 2 * time.Second, move: 5 * time.Second, leave: 20 * time.Second}
 }
 
 const (
-	settle     = 100 * time.Millisecond // changes within this time are looked at together
-	watchRetry = time.Second            // before changes are watched again after some were lost
+	settle     = 100 * time.Millisecond // changes within this time are handled together
+	watchRetry = time.Second            // before subscribing again after updates were lost
 )
 
-// ChangedError says that the machine is reached at another address now.
+// ChangedError means that the machine now has another address.
 type ChangedError struct{ From, To netip.Addr }
 
 func (e *ChangedError) Error() string {
 	return fmt.Sprintf("the node's address has changed from %s to %s", e.From, e.To)
 }
 
-// Watcher looks after one address of a node.
+// Watcher monitors one address of a node.
 type Watcher struct {
 	IP netip.Addr
-	// Eligible says which other addresses the node may be reached at instead, as
-	// for [Host.Choose]. Nil keeps the node at IP, which the user chose.
+	// Eligible filters the addresses that the node may move to, as in [Host.Choose]. If it is nil,
+	// the user chose IP and the node never moves.
 	Eligible func(netip.Addr) bool
 	Log      *slog.Logger
 }
 
-// Run gives the address to a stand-in interface while no other has it. It calls
-// ready once the address is there, and blocks until ctx ends, or returns a
-// [ChangedError] once the machine has another address in its place.
+// Run puts the address on a stand-in interface while no other interface has it. It calls ready once
+// the address exists. It blocks until ctx ends, or returns a [ChangedError] when another address
+// has replaced this one.
 func (w Watcher) Run(ctx context.Context, ready func()) error {
-	return w.run(ctx, ready, patience(), subscribe)
+	return w.run(ctx, ready, defaultDelays(), subscribe)
 }
 
-// run is Run that learns of changes from watch, whose channel is closed when the
-// context ends or changes were lost.
+// run is Run with injected delays and change notifications. watch closes its channel when the
+// context ends or updates were lost.
 func (w Watcher) run(ctx context.Context, ready func(), d delays, watch func(context.Context) (<-chan struct{}, error)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	changed, err := watch(ctx)
@@ -90,7 +90,7 @@ func (w Watcher) run(ctx context.Context, ready func(), d delays, watch func(con
 				return nil
 			}
 		}
-		if !open { // what was missed is looked at below
+		if !open { // the check below covers the lost updates
 			if !pause(ctx, watchRetry) {
 				return nil
 			}
@@ -106,65 +106,65 @@ func (w Watcher) run(ctx context.Context, ready func(), d delays, watch func(con
 	}
 }
 
-// look does what is to be done about the address now.
+// look reads the host's addresses and acts on them.
 func (w Watcher) look(s *state) error {
 	host, err := Look()
 	if err != nil {
 		return err
 	}
-	first, stoodIn := !s.begun, s.standing
+	first, hadStandIn := !s.begun, s.useStandIn
 	next := s.step(time.Now(), host)
 	switch {
 	case next.IsValid():
 		return errors.Join(&ChangedError{From: w.IP, To: next}, removeStandIn(w.IP))
-	case s.standing == stoodIn && !first:
+	case s.useStandIn == hadStandIn && !first:
 		return nil
-	case s.standing:
+	case s.useStandIn:
 		hint := "the node moves when the machine gets another address"
 		if w.Eligible == nil {
-			hint = "the node stays there, for --node-ip says so"
+			hint = "the node keeps this address because --node-ip is set"
 		}
 		w.Log.Warn("no interface has the node's address, a stand-in has it until one does", "address", w.IP, "interface", standInFor(w.IP), "hint", hint)
 		return addStandIn(w.IP)
-	case stoodIn:
+	case hadStandIn:
 		w.Log.Info("an interface has the node's address again", "address", w.IP)
 	}
-	return removeStandIn(w.IP) // at the start it is an earlier daemon's
+	return removeStandIn(w.IP) // at startup, this removes an earlier daemon's stand-in
 }
 
-// state is what a watcher remembers from one look to the next.
+// state is what a watcher remembers between checks.
 type state struct {
 	ip       netip.Addr
 	eligible func(netip.Addr) bool
 	delays
 
-	begun    bool
-	standing bool          // a stand-in is to have the address
-	wait     time.Duration // until the next look is due; 0 when only a change is worth one
+	begun      bool
+	useStandIn bool          // a stand-in interface should have the address
+	wait       time.Duration // time until the next check; 0 waits for a change
 
-	link  int        // the interface that had the address when it was last there
-	with  []entry    // and what there was beside it
-	gone  time.Time  // since when no interface has it
-	next  netip.Addr // where the machine is reached instead
-	since time.Time  // since when
+	link  int        // the interface that last had the address
+	with  []entry    // all of the host's addresses at that time
+	gone  time.Time  // when the address disappeared
+	next  netip.Addr // the candidate for the new address
+	since time.Time  // when next became the candidate
 }
 
-// step takes in what the interfaces have. It returns the node's new address once
-// it is certain that the old one will not come back.
+// step updates the state from the host's addresses. It returns the node's new address once the old
+// one is not expected to come back.
 func (s *state) step(now time.Time, host Host) netip.Addr {
 	first := !s.begun
 	s.wait, s.begun = 0, true
 	if e := host.find(s.ip); e != nil {
 		s.link, s.with = e.link, host.entries
-		s.gone, s.next, s.standing = time.Time{}, netip.Addr{}, false
+		s.gone, s.next, s.useStandIn = time.Time{}, netip.Addr{}, false
 		return netip.Addr{}
 	}
 	if s.gone.IsZero() {
 		s.gone = now
-		s.standing = first // nothing can start without it
+		s.useStandIn = first // nothing can start without it
 	}
 	s.due(s.standIn - now.Sub(s.gone))
-	s.standing = s.standing || now.Sub(s.gone) >= s.standIn
+	s.useStandIn = s.useStandIn || now.Sub(s.gone) >= s.standIn
 	next, after := s.successor(host)
 	if next != s.next {
 		s.next, s.since = next, now
@@ -179,15 +179,15 @@ func (s *state) step(now time.Time, host Host) netip.Addr {
 	return next
 }
 
-// due asks for another look after a time, if that is still to come.
+// due schedules another check after the given time, if that is in the future.
 func (s *state) due(after time.Duration) {
 	if after > 0 && (s.wait == 0 || after < s.wait) {
 		s.wait = after
 	}
 }
 
-// successor finds the address the machine has in place of the one that is gone,
-// and how long to wait before it is believed.
+// successor returns the address that replaces the lost one, and how long to wait before moving to
+// it.
 func (s *state) successor(host Host) (netip.Addr, time.Duration) {
 	if s.eligible == nil {
 		return netip.Addr{}, 0
@@ -207,9 +207,9 @@ func (s *state) successor(host Host) (netip.Addr, time.Duration) {
 	return netip.Addr{}, 0
 }
 
-// subscribe returns a channel that has something when addresses or routes may
-// have changed. It is closed when ctx ends, or when changes were lost: the kernel
-// drops who does not keep up with many at once, or stood still meanwhile.
+// subscribe returns a channel that fires when addresses or routes may have changed. It is closed
+// when ctx ends or when updates were lost. The kernel drops updates if a reader is too slow or was
+// paused.
 func subscribe(ctx context.Context) (<-chan struct{}, error) {
 	ctx, stop := context.WithCancel(ctx)
 	addrs, routes := make(chan netlink.AddrUpdate, 64), make(chan netlink.RouteUpdate, 64)
@@ -221,7 +221,7 @@ func subscribe(ctx context.Context) (<-chan struct{}, error) {
 	poke := func() {
 		select {
 		case changed <- struct{}{}:
-		default: // one is waiting already
+		default: // a signal is already pending
 		}
 	}
 	var both sync.WaitGroup
@@ -244,7 +244,7 @@ func subscribe(ctx context.Context) (<-chan struct{}, error) {
 	return changed, nil
 }
 
-// pause waits, and tells whether it could.
+// pause waits for d. It returns false if ctx ends first.
 func pause(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -188,8 +188,7 @@ func TestNoStandInWhereItIsNotNeeded(t *testing.T) {
 	}
 }
 
-// A kernel that ends the watch, as it does to who cannot keep up, ends nothing
-// else.
+// The watcher survives the kernel ending its subscription, as happens to slow readers.
 func TestWatcherSubscribesAgain(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	watches := make(chan int, 2)
@@ -206,7 +205,7 @@ func TestWatcherSubscribesAgain(t *testing.T) {
 	done := make(chan error, 1)
 	go func() {
 		w := Watcher{IP: netip.MustParseAddr("127.0.0.1"), Log: slog.New(slog.DiscardHandler)}
-		done <- w.run(ctx, func() {}, patience(), watch)
+		done <- w.run(ctx, func() {}, defaultDelays(), watch)
 	}()
 	for len(watches) < 2 {
 		select {

@@ -1,4 +1,4 @@
-// Package atomicfile replaces files so that a reader, or a machine after a power cut, finds
+// Package atomicfile replaces files so that a reader, or a machine after a power failure, finds
 // either the old content or the new.
 package atomicfile
 
@@ -16,7 +16,7 @@ import (
 // Suffix ends the names of temporary files. A crash may leave one behind.
 const Suffix = ".new"
 
-// Write replaces path, and returns when that is on disk. The umask does not apply to mode.
+// Write replaces path and syncs the file and its directory. The umask does not apply to mode.
 func Write(path string, data []byte, mode fs.FileMode) error {
 	return Copy(path, bytes.NewReader(data), mode)
 }
@@ -63,7 +63,7 @@ func Swap(path string, data []byte) error {
 	return SyncDir(dir)
 }
 
-// overwrite keeps the blocks that a file has.
+// overwrite writes in place, so it reuses the blocks that the file already has.
 func overwrite(path string, data []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
 	if err != nil {
@@ -75,14 +75,15 @@ func overwrite(path string, data []byte) error {
 	return errors.Join(err, f.Truncate(int64(len(data))), f.Sync(), f.Close())
 }
 
-// exchange fails if path is no regular file, or the file system cannot exchange.
+// exchange swaps two files. It returns false if path is not a regular file or the file system
+// does not support that.
 func exchange(spare, path string) bool {
 	info, err := os.Lstat(path)
 	return err == nil && info.Mode().IsRegular() &&
 		unix.Renameat2(unix.AT_FDCWD, spare, unix.AT_FDCWD, path, unix.RENAME_EXCHANGE) == nil
 }
 
-// SyncDir puts the names in a directory on disk.
+// SyncDir flushes the entries of a directory to disk.
 func SyncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

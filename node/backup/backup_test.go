@@ -104,7 +104,7 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// A file that ends early or has one byte changed is never taken for whole.
+// A truncated file, or one with a changed byte, never passes as complete.
 func TestDamageIsNoticed(t *testing.T) {
 	entries := some(20)
 	data := write(t, material(t), entries)

@@ -22,17 +22,17 @@ const (
 	maxKeyBytes   = 64 << 10
 )
 
-// Header says what a backup is of.
+// Header describes a backup.
 type Header struct {
 	Cluster  string        `json:"cluster"` // the cluster's id
 	Node     string        `json:"node"`    // the member that wrote it
 	Version  string        `json:"version"` // Moot's
 	Created  time.Time     `json:"created"`
-	Revision int64         `json:"revision"` // of that member's history: the view
+	Revision int64         `json:"revision"` // of the snapshot, in that member's history
 	Settings join.Settings `json:"settings"`
 }
 
-// LogValue is short.
+// LogValue returns a short form for logs.
 func (h Header) LogValue() slog.Value {
 	return slog.GroupValue(slog.String("cluster", h.Cluster), slog.String("node", h.Node), slog.Time("created", h.Created))
 }
@@ -43,27 +43,27 @@ type trailer struct {
 	SHA256 string `json:"sha256"`
 }
 
-// Summary is what [Verify] found in a whole backup.
+// Summary describes a backup that [Verify] has checked.
 type Summary struct {
 	Header Header
 	Keys   int64
 	Bytes  int64 // of keys and values
 }
 
-// Errors a caller branches on.
+// Errors that callers check for.
 var (
-	// ErrNotABackup: the file begins like none.
+	// ErrNotABackup means that the file does not start like a backup.
 	ErrNotABackup = errors.New("not a backup made by `moot backup`")
-	// ErrDamaged: the file is not as it was written, or was not written to its end.
-	ErrDamaged = errors.New("the backup is damaged or was cut short")
+	// ErrDamaged means that the file is corrupt or truncated.
+	ErrDamaged = errors.New("the backup is damaged or truncated")
 )
 
 func damaged(format string, args ...any) error {
 	return fmt.Errorf("%w: "+format, append([]any{ErrDamaged}, args...)...)
 }
 
-// unreadable is damaged for what reading returned. It hides [io.EOF], which is
-// the word for the end of a whole backup.
+// unreadable wraps a read error in [ErrDamaged]. It hides [io.EOF], which means the end of a
+// complete backup.
 func unreadable(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return damaged("it ends early")

@@ -8,78 +8,77 @@ import (
 	"strings"
 )
 
-// Verdict is what becomes of one key of a backup.
+// Verdict is the decision on one key of a backup.
 type Verdict int
 
 // The verdicts of [Place].
 const (
-	Skip   Verdict = iota // it tells of machines and moments, not of what users want
-	Same                  // it is there as it was
+	Skip   Verdict = iota // it is not restored, such as the state of machines and controllers
+	Same                  // it exists unchanged
 	Add                   // it is missing
 	Change                // it differs
 )
 
-// machineKeys are the prefixes of what machines say of themselves or the controllers
-// of them.
+// machineKeys are the prefixes of keys that describe machines. They are not restored.
 var machineKeys = []string{
 	"/moot/", "/registry/minions/", "/registry/csinodes/", "/registry/volumeattachments/", "/registry/resourceslices/",
 }
 
-// removedMachines is the prefix of the machines that the cluster takes nothing from any more.
+// removedMachines is the prefix of the machines that were removed from the cluster.
 const removedMachines = "/moot/removed/"
 
-// Place decides what to write for a key of a backup where the store holds held
-// now, nil for nothing. An object that is there keeps its identity, its owners
-// and its status and gets the rest; one that is missing comes back as it was,
-// identity included, since others refer to it by that. A claim or a volume that
-// is bound to another by now stays as it is. A pod without a controller comes
-// back as a new one with uid, to be scheduled again.
-func Place(key string, came, held []byte, uid string) ([]byte, Verdict) {
-	if strings.HasPrefix(key, removedMachines) && held == nil { // they stay locked out
-		return came, Add
+// Place decides what to write for one key of a backup. saved is the value in the backup, and
+// current is the value in the store or nil.
+//
+// An existing object keeps its UID, owners and status, and gets the rest from the backup. A missing
+// object is restored with its old UID, because other objects refer to it. A PersistentVolumeClaim
+// or PersistentVolume whose binding has changed is left alone. A missing pod without a controller
+// is restored as a new pod with the given uid, and is scheduled again.
+func Place(key string, saved, current []byte, uid string) ([]byte, Verdict) {
+	if strings.HasPrefix(key, removedMachines) && current == nil { // they stay locked out
+		return saved, Add
 	}
 	if slices.ContainsFunc(machineKeys, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
 		return nil, Skip
 	}
-	object, ok := decodeObject(came)
+	object, ok := decodeObject(saved)
 	switch {
-	case held != nil && bytes.Equal(came, held):
+	case current != nil && bytes.Equal(saved, current):
 		return nil, Same
-	case !ok && held == nil:
-		return came, Add
+	case !ok && current == nil:
+		return saved, Add
 	case !ok:
-		return came, Change
-	case object.remade(key) || object.metadata["deletionTimestamp"] != nil:
+		return saved, Change
+	case object.isRecreated(key) || object.metadata["deletionTimestamp"] != nil:
 		return nil, Skip
 	case strings.HasPrefix(key, "/registry/pods/"):
-		if held != nil || !object.renewPod(uid) {
+		if current != nil || !object.renewPod(uid) {
 			return nil, Skip
 		}
 		return object.encode(), Add
-	case held == nil:
-		return came, Add
+	case current == nil:
+		return saved, Add
 	}
-	present, ok := decodeObject(held)
+	present, ok := decodeObject(current)
 	if !ok {
-		return came, Change
+		return saved, Change
 	}
-	if present.metadata["deletionTimestamp"] != nil || !object.boundAs(present, key) {
+	if present.metadata["deletionTimestamp"] != nil || !object.sameBinding(present, key) {
 		return nil, Skip
 	}
-	return object.over(present)
+	return object.replace(present)
 }
 
-// UID is the identity of an object, empty when value is none.
+// UID returns the UID of an object, or "" if value is not an object.
 func UID(value []byte) string {
 	object, _ := decodeObject(value)
 	uid, _ := object.metadata["uid"].(string)
 	return uid
 }
 
-// WithOwners is an object of a backup whose owners have the identities of now,
-// by those of then, where they were made anew: with owners that are not there it
-// would be deleted as soon as it is back. It is value itself where nothing is to
-// be changed.
+// WithOwners updates the owner references of an object from a backup. now maps the old UIDs of
+// recreated owners to their current UIDs. Without this, the garbage collector would delete the
+// restored object. If nothing changes, WithOwners returns value itself.
 func WithOwners(value []byte, now map[string]string) []byte {
 	if len(now) == 0 {
 		return value
@@ -100,10 +99,10 @@ func WithOwners(value []byte, now map[string]string) []byte {
 	return object.encode()
 }
 
-// Token is the service account token in a Secret that Kubernetes fills, else empty.
+// Token returns the token in a service account token Secret, or "" for any other value.
 func Token(value []byte) string {
 	if !bytes.Contains(value, []byte("service-account-token")) {
-		return "" // spares decoding all other objects
+		return "" // avoids decoding all other objects
 	}
 	var secret struct {
 		Kind, Type string
@@ -117,8 +116,8 @@ func Token(value []byte) string {
 
 const tokenType = "kubernetes.io/service-account-token"
 
-// WithoutToken is a Secret with a service account's token without it, for the controllers to
-// make another; all else is value itself.
+// WithoutToken removes the token and CA certificate from a service account token Secret, so that
+// the token controller issues new ones. It returns other values unchanged.
 func WithoutToken(value []byte) []byte {
 	object, _ := decodeObject(value)
 	if object.fields["kind"] != "Secret" || object.fields["type"] != tokenType {
@@ -130,8 +129,7 @@ func WithoutToken(value []byte) []byte {
 	return object.encode()
 }
 
-// storedObject is a Kubernetes object as the store has it. Numbers keep their
-// text.
+// storedObject is a decoded Kubernetes object. Numbers keep their original text.
 type storedObject struct {
 	fields   map[string]any
 	metadata map[string]any
@@ -154,13 +152,13 @@ func (o storedObject) encode() []byte {
 	encoder := json.NewEncoder(&out)
 	encoder.SetEscapeHTML(false)
 	if encoder.Encode(o.fields) != nil {
-		return nil // it came out of JSON
+		return nil // cannot happen: the fields were decoded from JSON
 	}
 	return bytes.TrimSpace(out.Bytes())
 }
 
-// remade reports whether a controller or a kubelet makes the object again.
-func (o storedObject) remade(key string) bool {
+// isRecreated reports whether a controller or a kubelet recreates the object.
+func (o storedObject) isRecreated(key string) bool {
 	labels, _ := o.metadata["labels"].(map[string]any)
 	annotations, _ := o.metadata["annotations"].(map[string]any)
 	switch {
@@ -173,7 +171,7 @@ func (o storedObject) remade(key string) bool {
 	case key == "/registry/services/endpoints/default/kubernetes", // where the API servers are
 		strings.HasPrefix(key, "/registry/endpointslices/default/") && labels["kubernetes.io/service-name"] == "kubernetes":
 		return true
-	case key == "/registry/configmaps/kube-system/extension-apiserver-authentication", // its authorities may have been replaced since
+	case key == "/registry/configmaps/kube-system/extension-apiserver-authentication", // the CAs may have been rotated since
 		strings.HasPrefix(key, "/registry/configmaps/") && strings.HasSuffix(key, "/kube-root-ca.crt"):
 		return true
 	case strings.HasPrefix(key, "/registry/endpointslices/"):
@@ -185,7 +183,8 @@ func (o storedObject) remade(key string) bool {
 	return false
 }
 
-// renewPod makes a pod that has not run yet; false when it has come to its end.
+// renewPod turns the object into a new, unscheduled pod. It returns false if the pod had
+// terminated.
 func (o storedObject) renewPod(uid string) bool {
 	status, _ := o.fields["status"].(map[string]any)
 	if phase := status["phase"]; phase == "Succeeded" || phase == "Failed" {
@@ -202,10 +201,10 @@ func (o storedObject) renewPod(uid string) bool {
 	return true
 }
 
-// boundAs reports whether a claim has the volume, or a volume the claim, that it
-// has now, and is true for all else. A claim that is led back to a volume of
-// before leaves the one it has, which is then deleted with all that is in it.
-func (o storedObject) boundAs(present storedObject, key string) bool {
+// sameBinding reports whether a PersistentVolumeClaim or PersistentVolume has the same binding as the
+// present object. It is true for all other kinds. Restoring an older binding would release the
+// current volume, which would then be deleted with its data.
+func (o storedObject) sameBinding(present storedObject, key string) bool {
 	var field string
 	switch {
 	case strings.HasPrefix(key, "/registry/persistentvolumeclaims/"):
@@ -220,10 +219,9 @@ func (o storedObject) boundAs(present storedObject, key string) bool {
 	return reflect.DeepEqual(then[field], now[field])
 }
 
-// over puts the object in the place of one that is there. Its owners are those
-// of now: one that was made anew has another identity, and what belongs to one
-// that is not there is deleted.
-func (o storedObject) over(present storedObject) ([]byte, Verdict) {
+// replace returns the value that replaces an existing object. It keeps the current owners: a recreated
+// owner has a new UID, and an object whose owner is missing gets deleted.
+func (o storedObject) replace(present storedObject) ([]byte, Verdict) {
 	for _, name := range []string{"uid", "creationTimestamp", "generation", "ownerReferences"} {
 		keep(o.metadata, present.metadata, name)
 	}
@@ -239,7 +237,7 @@ func (o storedObject) over(present storedObject) ([]byte, Verdict) {
 	}
 	if generation, ok := o.metadata["generation"].(json.Number); ok {
 		if n, err := generation.Int64(); err == nil {
-			o.metadata["generation"] = n + 1 // its controller is to look at it anew
+			o.metadata["generation"] = n + 1 // makes its controller reconcile it
 		}
 	}
 	return o.encode(), Change

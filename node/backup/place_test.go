@@ -9,9 +9,9 @@ import (
 func TestPlace(t *testing.T) {
 	const deploy = `{"apiVersion":"apps/v1","kind":"Deployment","metadata":{%s"name":"web","uid":%q},"spec":{"replicas":%d},"status":{"replicas":%d}}`
 	tests := map[string]struct {
-		key, came, held string
-		want            Verdict
-		value           string // "" for none
+		key, saved, current string
+		want                Verdict
+		value               string // "" for none
 	}{
 		"missing":       {"/registry/x", `{"apiVersion":"v1","metadata":{"uid":"a"}}`, "", Add, `{"apiVersion":"v1","metadata":{"uid":"a"}}`},
 		"equal":         {"/registry/x", `{"apiVersion":"v1","metadata":{"uid":"a"}}`, `{"apiVersion":"v1","metadata":{"uid":"a"}}`, Same, ""},
@@ -86,11 +86,11 @@ func TestPlace(t *testing.T) {
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			var held []byte
-			if tt.held != "" {
-				held = []byte(tt.held)
+			var current []byte
+			if tt.current != "" {
+				current = []byte(tt.current)
 			}
-			value, verdict := Place(tt.key, []byte(tt.came), held, "new")
+			value, verdict := Place(tt.key, []byte(tt.saved), current, "new")
 			if verdict != tt.want || strings.ReplaceAll(string(value), " ", "") != tt.value {
 				t.Errorf("got %d %s\nwant %d %s", verdict, value, tt.want, tt.value)
 			}
@@ -100,24 +100,24 @@ func TestPlace(t *testing.T) {
 
 func TestWithOwners(t *testing.T) {
 	const object = `{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s","ownerReferences":[{"uid":"b"},{"uid":"%s"}],"uid":"x"}}`
-	came := fmt.Sprintf(object, "old")
-	if got, want := string(WithOwners([]byte(came), map[string]string{"old": "new", "x": "y"})), fmt.Sprintf(object, "new"); got != want {
+	saved := fmt.Sprintf(object, "old")
+	if got, want := string(WithOwners([]byte(saved), map[string]string{"old": "new", "x": "y"})), fmt.Sprintf(object, "new"); got != want {
 		t.Errorf("got %s\nwant %s", got, want)
 	}
-	for _, same := range []string{came, "text", `{"metadata":{"ownerReferences":[1,{"uid":2}]}}`, `{"apiVersion":"v1"}`} {
+	for _, same := range []string{saved, "text", `{"metadata":{"ownerReferences":[1,{"uid":2}]}}`, `{"apiVersion":"v1"}`} {
 		if got := string(WithOwners([]byte(same), map[string]string{"other": "new"})); got != same {
 			t.Errorf("%s became %s", same, got)
 		}
 	}
-	if got := UID([]byte(came)) + UID([]byte("text")); got != "x" {
+	if got := UID([]byte(saved)) + UID([]byte("text")); got != "x" {
 		t.Errorf("UID %q", got)
 	}
 }
 
 func FuzzPlace(f *testing.F) {
 	f.Add("/registry/pods/d/p", `{"apiVersion":"v1","metadata":{"ownerReferences":[1]},"spec":[],"status":1}`, `{"apiVersion":"v1"}`)
-	f.Fuzz(func(t *testing.T, key, came, held string) {
-		value, verdict := Place(key, []byte(came), []byte(held), "new")
+	f.Fuzz(func(t *testing.T, key, saved, current string) {
+		value, verdict := Place(key, []byte(saved), []byte(current), "new")
 		if writes := verdict == Add || verdict == Change; writes != (value != nil) {
 			t.Errorf("verdict %d with %q", verdict, value)
 		}
@@ -128,23 +128,23 @@ func TestWithoutToken(t *testing.T) {
 	const secret = `{"apiVersion":"v1","data":{%s"mine":"eA=="},"kind":"Secret","metadata":{"name":"s"},"type":%q}`
 	const issued = `"ca.crt":"eA==","token":"eA==",`
 	account, opaque := "kubernetes.io/service-account-token", fmt.Sprintf(secret, issued, "Opaque")
-	for came, want := range map[string]string{
+	for saved, want := range map[string]string{
 		fmt.Sprintf(secret, issued, account): fmt.Sprintf(secret, "", account),
 		opaque:                               opaque,
 		"text":                               "text",
 	} {
-		if got := strings.TrimSpace(string(WithoutToken([]byte(came)))); got != want {
-			t.Errorf("%s became %s, want %s", came, got, want)
+		if got := strings.TrimSpace(string(WithoutToken([]byte(saved)))); got != want {
+			t.Errorf("%s became %s, want %s", saved, got, want)
 		}
 	}
 }
 
-func TestAuthoritiesDoNotComeBack(t *testing.T) {
-	came := []byte(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{}}`)
+func TestCACertificatesAreNotRestored(t *testing.T) {
+	saved := []byte(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{}}`)
 	for name, want := range map[string]Verdict{
 		"kube-system/extension-apiserver-authentication": Skip, "shop/kube-root-ca.crt": Skip, "shop/my-kube-root-ca.crt": Add,
 	} {
-		if _, got := Place("/registry/configmaps/"+name, came, nil, ""); got != want {
+		if _, got := Place("/registry/configmaps/"+name, saved, nil, ""); got != want {
 			t.Errorf("%s: verdict %d, want %d", name, got, want)
 		}
 	}

@@ -29,7 +29,7 @@ type Reader struct {
 	last []byte
 }
 
-// NewReader reads the beginning of a backup. Close it in the end.
+// NewReader reads the header and the cluster's keys. The caller must close the Reader.
 func NewReader(r io.Reader) (*Reader, error) {
 	begin := make([]byte, len(magic))
 	if n, err := io.ReadFull(r, begin); err != nil || string(begin) != magic {
@@ -63,7 +63,7 @@ func (b *Reader) begin() error {
 			return err
 		}
 		if kind != part.kind {
-			return damaged("a frame %q stands where %q should", kind, part.kind)
+			return damaged("found frame %q instead of %q", kind, part.kind)
 		}
 		if err := json.Unmarshal(payload, part.to); err != nil {
 			return unreadable(err)
@@ -78,8 +78,8 @@ func (b *Reader) begin() error {
 // Close frees the decoder.
 func (b *Reader) Close() { b.zstd.Close() }
 
-// Next returns the next key and its value, which are the caller's. It returns
-// [io.EOF] after the last of a whole backup only, and [ErrDamaged] otherwise.
+// Next returns the next key and value; the caller owns both. It returns [io.EOF] only at the end of
+// a complete backup, and [ErrDamaged] for a damaged one.
 func (b *Reader) Next() (key, value []byte, err error) {
 	sum := b.hash.Sum(nil)
 	kind, payload, err := b.frame()
@@ -125,9 +125,9 @@ func (b *Reader) end(payload, sum []byte) error {
 	case t.Keys != b.keys:
 		return damaged("%d keys instead of %d", b.keys, t.Keys)
 	case t.SHA256 != hex.EncodeToString(sum):
-		return damaged("its checksum is another")
+		return damaged("its checksum does not match")
 	case err == nil:
-		return damaged("something follows its end")
+		return damaged("it has trailing data")
 	case !errors.Is(err, io.EOF):
 		return unreadable(err)
 	}
@@ -145,7 +145,7 @@ func (b *Reader) frame() (kind byte, payload []byte, err error) {
 	if n > maxFrameBytes {
 		return 0, nil, damaged("a frame of %d bytes", n)
 	}
-	// What is read grows with what is there, not with what a length claims.
+	// Grow the buffer with the data read, because the length may be corrupt.
 	var buf bytes.Buffer
 	if _, err := io.CopyN(&buf, b.in, int64(n)); err != nil {
 		return 0, nil, unreadable(err)
@@ -155,8 +155,7 @@ func (b *Reader) frame() (kind byte, payload []byte, err error) {
 	return kind, buf.Bytes(), nil
 }
 
-// Verify reads a backup to its end and tells what is in it. Only with a nil
-// error may anything of it be used.
+// Verify reads a whole backup and returns a summary. Use the backup only if the error is nil.
 func Verify(r io.Reader) (Summary, error) {
 	b, err := NewReader(r)
 	if err != nil {

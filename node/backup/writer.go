@@ -21,10 +21,10 @@ type Writer struct {
 	hash hash.Hash
 	keys int64
 	last []byte
-	err  error // the first failure; everything after it fails too
+	err  error // the first error; all later calls return it
 }
 
-// NewWriter begins a backup on w. Only [Writer.Close] makes it whole.
+// NewWriter starts a backup on w. It is incomplete until [Writer.Close].
 func NewWriter(w io.Writer, h Header, m pki.Material) (*Writer, error) {
 	if err := m.Validate(); err != nil {
 		return nil, fmt.Errorf("begin backup: %w", err)
@@ -42,7 +42,7 @@ func NewWriter(w io.Writer, h Header, m pki.Material) (*Writer, error) {
 	return b, b.failed()
 }
 
-// Put adds a key. Keys come in order.
+// Put adds a key. Keys must be in ascending order.
 func (b *Writer) Put(key, value []byte) error {
 	if b.err == nil && (len(key) == 0 || len(key) > maxKeyBytes || string(key) <= string(b.last)) {
 		b.err = fmt.Errorf("key %.80q is empty, too long or out of order", key)
@@ -54,7 +54,7 @@ func (b *Writer) Put(key, value []byte) error {
 	return b.failed()
 }
 
-// Close writes what proves the backup whole.
+// Close writes the trailer, which completes the backup.
 func (b *Writer) Close() error {
 	b.json(frameEnd, trailer{Keys: b.keys, SHA256: hex.EncodeToString(b.hash.Sum(nil))})
 	if err := b.out.Close(); b.err == nil {

@@ -10,21 +10,20 @@ import (
 )
 
 const (
-	// tryNext is the time after which the next server is tried as well while those
-	// before have not answered; after one that refused it is tried at once.
+	// tryNext is how long to wait for an answer before also trying the next server. After an error,
+	// the next server is tried immediately.
 	tryNext = 300 * time.Millisecond
 	// answerWithin bounds the wait for one server.
 	answerWithin = 3 * time.Second
-	// noneFor is how long servers are left alone after none of them answered: a
-	// client that tries again by itself gets its error at once.
-	noneFor = 5 * time.Second
+	// backoffAfterFailure is how long no servers are probed after none has answered. A client that retries then
+	// gets its error immediately.
+	backoffAfterFailure = 5 * time.Second
 )
 
-// Chooser keeps the API server that the clients of one process use. Its methods may
-// be called from many goroutines.
+// Chooser selects the API server for the clients of one process. It is safe for concurrent use.
 type Chooser struct {
-	first netip.AddrPort // is preferred
-	tell  func(netip.AddrPort)
+	first    netip.AddrPort // is preferred
+	onSwitch func(netip.AddrPort)
 
 	mu      sync.Mutex
 	servers []netip.AddrPort
@@ -32,14 +31,14 @@ type Chooser struct {
 	none    time.Time      // when no server answered
 }
 
-// NewChooser returns a chooser among servers, of which there must be one at least.
-// The first is preferred; tell is called when another one is chosen.
-func NewChooser(servers []netip.AddrPort, tell func(netip.AddrPort)) *Chooser {
-	return &Chooser{first: servers[0], servers: servers, tell: tell}
+// NewChooser returns a chooser for at least one server. It prefers the first, and calls tell when
+// it chooses another.
+func NewChooser(servers []netip.AddrPort, onSwitch func(netip.AddrPort)) *Chooser {
+	return &Chooser{first: servers[0], servers: servers, onSwitch: onSwitch}
 }
 
-// Learn replaces all servers but the first, for a client that runs for long: members come
-// and go meanwhile.
+// Learn replaces all servers except the first. Long-running clients call it when the members
+// change.
 func (c *Chooser) Learn(others []netip.AddrPort) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -51,20 +50,19 @@ func (c *Chooser) Learn(others []netip.AddrPort) {
 	}
 }
 
-// server returns the server to use. When a choice has to be made it blocks until one
-// answers, for a few seconds at most. When none does, that is the first: its error is
-// the one to show.
+// server returns the server to use. If none is chosen, it blocks for up to a few seconds until one
+// answers. If none answers, it returns the first, so that the user sees that server's error.
 func (c *Chooser) server(ctx context.Context, config *tls.Config) netip.AddrPort {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.chosen.IsValid() {
 		return c.chosen
 	}
-	if !c.none.IsZero() && time.Since(c.none) < noneFor {
+	if !c.none.IsZero() && time.Since(c.none) < backoffAfterFailure {
 		return c.first
 	}
 	found, err := firstOf(ctx, c.servers, tryNext, func(ctx context.Context, server netip.AddrPort) error {
-		return shakeHands(ctx, server, config)
+		return probeTLS(ctx, server, config)
 	})
 	if err != nil {
 		if ctx.Err() == nil {
@@ -74,12 +72,12 @@ func (c *Chooser) server(ctx context.Context, config *tls.Config) netip.AddrPort
 	}
 	c.chosen, c.none = found, time.Time{}
 	if found != c.first {
-		c.tell(found)
+		c.onSwitch(found)
 	}
 	return found
 }
 
-// drop has the next request choose anew, unless that was done since.
+// drop makes the next request choose again, unless another server has been chosen meanwhile.
 func (c *Chooser) drop(server netip.AddrPort) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -88,8 +86,8 @@ func (c *Chooser) drop(server netip.AddrPort) {
 	}
 }
 
-// shakeHands makes a TLS connection and ends it.
-func shakeHands(ctx context.Context, server netip.AddrPort, config *tls.Config) error {
+// probeTLS opens a TLS connection and closes it.
+func probeTLS(ctx context.Context, server netip.AddrPort, config *tls.Config) error {
 	ctx, cancel := context.WithTimeout(ctx, answerWithin)
 	defer cancel()
 	conn, err := (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", server.String())
@@ -99,8 +97,8 @@ func shakeHands(ctx context.Context, server netip.AddrPort, config *tls.Config) 
 	return conn.Close()
 }
 
-// firstOf returns the first server for which try succeeds. It tries them in order,
-// the next one when one has failed or after a pause, and ends the tries that are left.
+// firstOf returns the first server for which try succeeds. It starts the next attempt after a
+// failure or after pause, and cancels the remaining attempts when it returns.
 func firstOf(ctx context.Context, servers []netip.AddrPort, pause time.Duration, try func(context.Context, netip.AddrPort) error) (netip.AddrPort, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -1,18 +1,15 @@
-// Package failover lets a client of this node's API go on with another member's
-// when this node's does not answer. All members serve the same state with the same
-// revisions, so a client may change between any two requests.
+// Package failover switches a client to another member's API server when this node's does not
+// answer. All members serve the same state with the same revisions, so a client may switch between
+// any two requests.
 //
-// Data flow: the daemon keeps the addresses of all API servers in a file beside the
-// administrator's kubeconfig ([File], [Format]), where a client finds them ([Read])
-// while the daemon is down. A [Chooser] makes TLS connections to them in turn and
-// takes the first that answers with a certificate of the cluster's authority. The
-// requests of each client that it wraps go there, those that are upgraded to other
-// protocols included.
+// Data flow: the daemon writes the addresses of all API servers to a file next to the
+// administrator's kubeconfig ([File], [Format]). A client can [Read] it while the daemon is down. A
+// [Chooser] tries the servers in turn and picks the first that presents a certificate from the
+// cluster's CA. All requests of a wrapped client go to that server, including protocol upgrades.
 //
-// Certificates are checked for the name that the kubeconfig has, which is this
-// machine's own address, 127.0.0.1: of what Moot issues, the certificates of all API
-// servers have it and no others do. Nothing is sent to a server before its certificate
-// was checked.
+// Certificates are verified for the name in the kubeconfig, 127.0.0.1. Moot puts this address into
+// the certificates of all API servers and into no others. Nothing is sent to a server before its
+// certificate is verified.
 //
-// Goroutines: one for each connection that is tried; they end with the choice.
+// Goroutines: one per connection attempt. They end when a server is chosen.
 package failover

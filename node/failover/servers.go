@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// File is where the API servers are kept that a kubeconfig of a node can lead to.
+// File returns the path of the API server list that belongs to a node's kubeconfig.
 func File(kubeconfig string) string { return kubeconfig + ".servers" }
 
-// Format is the content of the file: an address on each line. The first is this
-// node's own, as the kubeconfig has it.
+// Format returns the content of the file: one address per line. The first is this node's own, as in
+// the kubeconfig.
 func Format(servers []netip.AddrPort) []byte {
 	var text strings.Builder
 	for _, server := range servers {
@@ -19,8 +19,8 @@ func Format(servers []netip.AddrPort) []byte {
 	return []byte(text.String())
 }
 
-// Read returns the API servers that belong to a kubeconfig. There are none when it
-// is not a node's, or the file cannot be read: then the kubeconfig has to do.
+// Read returns the API servers that belong to a kubeconfig. It returns nil if the kubeconfig is not
+// a node's or the file is unreadable. The client then uses only the kubeconfig.
 func Read(kubeconfig string) []netip.AddrPort {
 	data, err := os.ReadFile(File(kubeconfig))
 	if err != nil {

@@ -10,38 +10,38 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// Wrap has the requests of a client go to the server that is chosen. It leaves a
-// client alone that does not lead to the first server, goes through a proxy of its
-// own, or does not check certificates against an authority of its own.
+// Wrap routes a client's requests to the chosen server. It does not change a client that points to
+// another server than the first, uses its own proxy, or does not verify certificates against its
+// own CA.
 func (c *Chooser) Wrap(config *rest.Config) {
 	if config.Host != "https://"+c.first.String() || config.Proxy != nil || config.Insecure {
 		return
 	}
 	settings, err := rest.TLSConfigFor(config)
-	if err != nil || settings == nil || settings.RootCAs == nil { // its first request tells of the error
+	if err != nil || settings == nil || settings.RootCAs == nil { // the client's first request reports the error
 		return
 	}
 	if config.ServerName == "" {
 		config.ServerName = c.first.Addr().String()
 	}
-	// The client's own certificate has no part in the choice.
+	// The probe does not need the client's certificate.
 	check := &tls.Config{RootCAs: settings.RootCAs, ServerName: config.ServerName, MinVersion: tls.VersionTLS12}
 	config.Wrap(func(next http.RoundTripper) http.RoundTripper {
 		return &transport{chooser: c, check: check, next: next}
 	})
 }
 
-// transport leads requests to the chosen server. It is below what adds credentials
-// and above what connects, whatever that is: connections that are upgraded, as for
-// exec and port-forward, are not made by the client's own dialer.
+// transport routes requests to the chosen server. It sits below the layer that adds credentials and
+// above the one that connects. A dialer would not work, because upgraded connections (exec,
+// port-forward) do not use the client's dialer.
 type transport struct {
 	chooser *Chooser
 	check   *tls.Config
 	next    http.RoundTripper
 }
 
-// RoundTrip sends a request. One that could not be sent, since its server has gone,
-// goes to another; one that may have arrived is never sent twice.
+// RoundTrip sends a request. If the server cannot be dialed, it tries another. It never resends a
+// request that may have arrived.
 func (t *transport) RoundTrip(req *http.Request) (*http.Response, error) {
 	server := t.chooser.server(req.Context(), t.check)
 	resp, err := t.next.RoundTrip(withHost(req, server))
@@ -69,8 +69,8 @@ func withHost(req *http.Request, server netip.AddrPort) *http.Request {
 	return req
 }
 
-// unsent returns the request to send again after an error, nil when it may have
-// arrived or cannot be repeated.
+// unsent returns the request to resend after an error. It returns nil if the request may have
+// arrived or its body cannot be read again.
 func unsent(req *http.Request, err error) *http.Request {
 	if op, ok := errors.AsType[*net.OpError](err); !ok || op.Op != "dial" {
 		return nil

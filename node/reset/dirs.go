@@ -14,12 +14,11 @@ import (
 	"github.com/mootkube/moot/node/atomicfile"
 )
 
-// Directories are those outside of its own that a node may make or add to, with
-// the names that were in them before its first start. One that is missing was not
-// there.
+// Directories records the host directories that a node may create or add files to, with the names
+// that they contained before the node's first start. A directory without an entry did not exist.
 type Directories map[string][]string
 
-// ListDirectories looks at what is in dirs now.
+// ListDirectories lists the current contents of dirs.
 func ListDirectories(dirs ...string) (Directories, error) {
 	found := Directories{}
 	for _, dir := range dirs {
@@ -28,7 +27,7 @@ func ListDirectories(dirs ...string) (Directories, error) {
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("look at what is on the machine: %w", err)
+			return nil, fmt.Errorf("list host directories: %w", err)
 		}
 		found[dir] = []string{}
 		for _, e := range entries {
@@ -38,19 +37,19 @@ func ListDirectories(dirs ...string) (Directories, error) {
 	return found, nil
 }
 
-// Record keeps the directories in file.
+// Record writes d to file.
 func (d Directories) Record(file string) error {
 	data, err := json.MarshalIndent(d, "", "  ")
 	if err == nil {
 		err = atomicfile.Write(file, append(data, '\n'), 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("record what is on the machine: %w", err)
+		return fmt.Errorf("record host directories: %w", err)
 	}
 	return nil
 }
 
-// ReadDirectories returns what was recorded, nothing when the file is missing or
+// ReadDirectories reads what [Directories.Record] wrote. It returns nil if the file is missing or
 // damaged.
 func ReadDirectories(file string) Directories {
 	var d Directories
@@ -60,15 +59,15 @@ func ReadDirectories(file string) Directories {
 	return d
 }
 
-// Ours tells by its name whether something in dir is the node's: what made returns
-// true for, unless it is from before.
+// Ours returns a filter for the node's entries in dir: the names that made accepts and that did not
+// exist before the first start.
 func (d Directories) Ours(dir string, made func(name string) bool) func(name string) bool {
 	return func(name string) bool { return made(name) && !slices.Contains(d[dir], name) }
 }
 
-// Filled is the item of a directory in which the node made what made returns true
-// for; none when there is nothing of it. The directory goes too, if it was not
-// there before and nobody else has something in it.
+// Filled returns the item that removes the node's entries from dir, as selected by
+// [Directories.Ours]. The directory itself is removed too if it did not exist before and has no
+// other entries.
 func (d Directories) Filled(dir string, made func(name string) bool) []Item {
 	ours := d.Ours(dir, made)
 	_, wasThere := d[dir]
@@ -88,8 +87,8 @@ func (d Directories) Filled(dir string, made func(name string) bool) []Item {
 	return []Item{{Name: name, Remove: func(context.Context) error { return remove(dir, ours) }}}
 }
 
-// Made is the item of directories that the node made and others may have added
-// to: those that will be empty without the files in own are removed.
+// Made returns the item that removes those of dirs that the node created. It leaves out a directory
+// that contains any files other than own.
 func (d Directories) Made(own []string, dirs ...string) []Item {
 	var made []string
 	for _, dir := range dirs {
@@ -110,7 +109,7 @@ func (d Directories) Made(own []string, dirs ...string) []Item {
 	}}}
 }
 
-// File is the item of a file, none if it is not there.
+// File returns the item that removes a file, or nil if the file does not exist.
 func File(what, path string) []Item {
 	if _, err := os.Lstat(path); err != nil {
 		return nil

@@ -1,18 +1,17 @@
-// Package reset has what it takes to remove a node from its machine: mounts,
-// processes, directories, and a record of what the machine was like before.
+// Package reset provides the building blocks for removing a node from its machine: it unmounts,
+// ends processes, deletes directories, and records the machine's earlier state.
 //
-// It knows of nothing that a node makes. Each package of the node that leaves
-// something behind lists it as [Item]s in a function Remains, and node.Reset
-// puts those together.
+// It does not know what a node creates. Each package that leaves something on the machine lists it
+// as [Item]s in a function named Remains, and node.Reset collects them.
 //
-// It owns no goroutine. What it is given is taken away, and nothing beyond: it
-// does not follow symbolic links, and does not delete through mounts.
+// The package starts no goroutines. It removes only what it is given: it does not follow symbolic
+// links and does not delete across mount points.
 package reset
 
 import "context"
 
 // Item is one thing that a node left on the machine.
 type Item struct {
-	Name   string                      // for people, such as "network device moot-vxlan"
-	Remove func(context.Context) error // no error if it is gone by then
+	Name   string                      // for users, such as "network device moot-vxlan"
+	Remove func(context.Context) error // succeeds if the item is already gone
 }

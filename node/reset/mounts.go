@@ -16,28 +16,27 @@ import (
 
 const mountinfo = "/proc/self/mountinfo"
 
-// namedMounts is the most mounts that are listed by name: a node has one or more for
-// each container, and a user who has put a disk into a volume must see it.
+// namedMounts is the largest number of mounts that are listed by name. A node has at least one per
+// container, but a user who mounted a disk into a volume must see it.
 const namedMounts = 5
 
 // busyFor is how long a file system may stay busy after the processes that used
 // it were ended.
 const busyFor = 10 * time.Second
 
-// Mount is one place where something is mounted.
+// Mount is one mount point.
 type Mount struct {
 	Path   string
 	Type   string // of the file system
 	Source string // a device, for those that have one
 }
 
-// disk reports whether the file system is on a disk of this machine. To detach
-// one that is in use would hide it from who uses it.
+// disk reports whether the file system is on a local disk. A lazy unmount would hide it from the
+// processes that use it.
 func (m Mount) disk() bool { return strings.HasPrefix(m.Source, "/dev/") }
 
-// MountsBelow lists what is mounted below dir, not on it, in the order in which it
-// has to be unmounted, as far as what it is mounted on or in is ours, by its name
-// in dir.
+// MountsBelow lists the mounts below dir, in the order for unmounting. It omits a mount on dir
+// itself, and mounts under entries of dir that ours rejects.
 func MountsBelow(dir string, ours func(name string) bool) ([]Mount, error) {
 	data, err := os.ReadFile(mountinfo)
 	if err != nil {
@@ -46,7 +45,7 @@ func MountsBelow(dir string, ours func(name string) bool) ([]Mount, error) {
 	return mountsBelow(string(data), Resolve(dir), ours), nil
 }
 
-// Mounts is the item of all that MountsBelow lists.
+// Mounts returns the item that unmounts everything that [MountsBelow] lists.
 func Mounts(dir string, ours func(name string) bool) ([]Item, error) {
 	mounts, err := MountsBelow(dir, ours)
 	if err != nil || len(mounts) == 0 {
@@ -66,8 +65,8 @@ func Mounts(dir string, ours func(name string) bool) ([]Item, error) {
 	}}, nil
 }
 
-// SelfBound is the item of a directory that is mounted on itself, as a kubelet does
-// to have mounts in it seen by containers where the machine does not share mounts.
+// SelfBound returns the item that unmounts a directory that is bind-mounted on itself. The kubelet
+// creates such a mount for mount propagation if the host's mounts are not shared.
 func SelfBound(dir string) ([]Item, error) {
 	data, err := os.ReadFile(mountinfo)
 	if err != nil {
@@ -86,9 +85,9 @@ func SelfBound(dir string) ([]Item, error) {
 
 func selfBound(mountinfo, dir string) bool {
 	type place struct{ device, root, path string }
-	mounts := map[string]place{} // by their numbers
+	mounts := map[string]place{} // by mount ID
 	for line := range strings.Lines(mountinfo) {
-		f := strings.Fields(line) // number, parent's number, device, root, path
+		f := strings.Fields(line) // mount ID, parent ID, device, root, path
 		if len(f) < 5 {
 			continue
 		}
@@ -119,11 +118,11 @@ func mountsBelow(mountinfo, dir string, ours func(name string) bool) []Mount {
 			found = append(found, m)
 		}
 	}
-	slices.Reverse(found) // what was mounted last may hide what was there before
+	slices.Reverse(found) // later mounts may hide earlier ones
 	return found
 }
 
-// unescape undoes how the kernel writes spaces and the like: as \040.
+// unescape decodes the kernel's octal escapes, such as \040 for a space.
 func unescape(s string) string {
 	var out strings.Builder
 	for i := 0; i < len(s); i++ {
@@ -139,9 +138,9 @@ func unescape(s string) string {
 	return out.String()
 }
 
-// unmount unmounts all that MountsBelow lists. It waits for disks that are busy, and
-// reports those that stay so; all else is detached at once, for a file server that
-// is gone would be waited for without end.
+// unmount unmounts everything that [MountsBelow] lists. It waits for busy disks and reports those
+// that stay busy. It detaches all other mounts lazily, because an unreachable file server would
+// block forever.
 func unmount(ctx context.Context, dir string, ours func(name string) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, busyFor)
 	defer cancel()
@@ -158,23 +157,22 @@ func unmount(ctx context.Context, dir string, ours func(name string) bool) error
 			}
 			err := unix.Unmount(m.Path, flags)
 			switch {
-			case err == nil || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT): // gone with another one
+			case err == nil || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT): // unmounted together with another
 			case errors.Is(err, unix.EBUSY):
-				busy = append(busy, fmt.Errorf("%s is in use: end what uses it, and try again", m.Path))
+				busy = append(busy, fmt.Errorf("%s is in use: stop the processes that use it and try again", m.Path))
 			default:
 				return fmt.Errorf("unmount %s: %w", m.Path, err)
 			}
 		}
 		select {
-		case <-time.After(100 * time.Millisecond): // and what was hidden below is looked for
+		case <-time.After(100 * time.Millisecond): // then look for mounts that were hidden
 		case <-ctx.Done():
 			return errors.Join(append(busy, context.Cause(ctx))...)
 		}
 	}
 }
 
-// Resolve is the directory that path leads to by symbolic links; path itself
-// where there is none.
+// Resolve follows the symbolic links in path. It returns path itself if that fails.
 func Resolve(path string) string {
 	if real, err := filepath.EvalSymlinks(path); err == nil {
 		return real

@@ -14,8 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// How long processes may take to be gone that were killed, and the pause between
-// two looks at them.
+// How long to wait for killed processes to exit, and the polling interval.
 const (
 	killWithin = 30 * time.Second
 	endPoll    = 50 * time.Millisecond
@@ -25,10 +24,10 @@ const (
 type Process struct {
 	PID, Parent int
 	Args        []string
-	start       string // with the PID, its identity
+	start       string // start time; identifies the process together with the PID
 }
 
-// Processes lists what runs, without threads of the kernel and zombies.
+// Processes lists the running processes, except kernel threads and zombies.
 func Processes() ([]Process, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -47,8 +46,8 @@ func Processes() ([]Process, error) {
 	return all, nil
 }
 
-// Near reports whether the process sees the same network and processes as this
-// one. What runs in a container, such as another node, does not.
+// Near reports whether the process is in the same network and PID namespaces as this one. A process
+// in a container, such as another node, is not.
 func (p Process) Near() bool {
 	for _, namespace := range []string{"net", "pid"} {
 		own, err := os.Readlink("/proc/self/ns/" + namespace)
@@ -72,7 +71,7 @@ func readProcess(pid int) (Process, bool) {
 	if err != nil || len(args) == 0 {
 		return Process{}, false
 	}
-	// The name, in parentheses, may hold anything.
+	// The name in parentheses may contain any character.
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
 	if len(fields) < 20 {
 		return Process{}, false
@@ -87,7 +86,7 @@ func readProcess(pid int) (Process, bool) {
 	}, true
 }
 
-// Descendants are the processes of all that one of roots started, at any remove.
+// Descendants returns the processes in all that descend from one of roots.
 func Descendants(all []Process, roots []Process) []Process {
 	in := make(map[int]bool, len(roots))
 	for _, r := range roots {
@@ -106,7 +105,7 @@ func Descendants(all []Process, roots []Process) []Process {
 	return found
 }
 
-// End asks processes to end, and kills those that have not after patience.
+// End sends SIGTERM to the processes, and kills those that are still running after patience.
 func End(ctx context.Context, processes []Process, patience time.Duration) error {
 	if err := signal(ctx, processes, unix.SIGTERM, patience); err == nil || ctx.Err() != nil {
 		return err

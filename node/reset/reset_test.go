@@ -259,7 +259,7 @@ func TestEndProcesses(t *testing.T) {
 	}
 }
 
-func TestSysctlsGoBack(t *testing.T) {
+func TestSysctlsAreRestored(t *testing.T) {
 	root, file := t.TempDir(), filepath.Join(t.TempDir(), "sysctls.json")
 	set := func(path, value string) {
 		t.Helper()

@@ -17,16 +17,16 @@ import (
 
 const procSys = "/proc/sys"
 
-// setting is a setting of the kernel that a node changes.
+// setting is a sysctl that a node changes.
 type setting struct {
 	Before string `json:"before"`
 	Wanted string `json:"wanted"` // by the node
 }
 
-// RecordSysctls keeps in file the values that settings have before a node
-// changes them. wanted has the node's values by paths below /proc/sys; those that
-// the machine lacks are left out. What is in the file already stays: a reboot has
-// to clear it, together with the values.
+// RecordSysctls saves the current values of sysctls to file before a node changes them. wanted has
+// the node's values by path below /proc/sys. Sysctls that the machine lacks are skipped. Existing
+// entries in the file are kept, so the file must be in a place that a reboot clears, as it resets
+// the sysctls.
 func RecordSysctls(file string, wanted map[string]string) error {
 	return recordSysctls(procSys, file, wanted)
 }
@@ -80,9 +80,8 @@ func readSysctl(root, path string) (string, error) {
 	return strings.TrimSpace(string(data)), err
 }
 
-// Sysctls lists as one item the settings recorded in file that are still as the
-// node wanted them and were not before. Those that somebody has changed since
-// stay, and so does each for which needed returns true.
+// Sysctls returns one item that restores the sysctls recorded in file. It skips those that someone
+// has changed since, and those for which needed returns true.
 func Sysctls(file string, needed func(path string) bool) ([]Item, error) {
 	return sysctls(procSys, file, needed)
 }
@@ -92,13 +91,13 @@ func sysctls(root, file string, needed func(path string) bool) ([]Item, error) {
 	if err != nil {
 		return nil, err
 	}
-	restore := map[string]string{} // what each is to be, also those that others change with them
+	restore := map[string]string{} // includes unchanged values, which other writes may change as a side effect
 	var changes []string
 	for _, path := range slices.Sorted(maps.Keys(recorded)) {
 		s := recorded[path]
 		now, err := readSysctl(root, path)
 		switch {
-		case err != nil || needed(path): // of a device that is gone
+		case err != nil || needed(path): // an error means that the interface is gone
 		case now == s.Before:
 			restore[path] = s.Before
 		case now == s.Wanted:
@@ -115,8 +114,8 @@ func sysctls(root, file string, needed func(path string) bool) ([]Item, error) {
 	}}, nil
 }
 
-// writeSysctls sets all values twice: to switch forwarding changes settings of
-// each device as well.
+// writeSysctls sets the values in two passes, because switching forwarding also changes
+// per-interface settings.
 func writeSysctls(root string, values map[string]string) error {
 	var errs []error
 	for range 2 {

@@ -10,11 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Holds reports whether something of ours is directly in dir, by its name.
+// Holds reports whether dir has an entry whose name ours accepts.
 func Holds(dir string, ours func(name string) bool) bool { return len(namesIn(dir, ours)) > 0 }
 
 func namesIn(dir string, wanted func(name string) bool) []string {
-	entries, _ := os.ReadDir(dir) // gone: it holds nothing
+	entries, _ := os.ReadDir(dir) // a missing directory is empty
 	var names []string
 	for _, e := range entries {
 		if wanted(e.Name()) {
@@ -24,12 +24,12 @@ func namesIn(dir string, wanted func(name string) bool) []string {
 	return names
 }
 
-// All is for directories in which everything is ours.
+// All is the filter that accepts every name.
 func All(string) bool { return true }
 
-// RemoveTree deletes what is ours in dir, and dir itself if nothing else is in
-// it. It deletes symbolic links, not what they lead to, and stops at mounts: what
-// is in them is somebody's. If dir is a mount or a link itself, that stays.
+// RemoveTree deletes the entries of dir that ours accepts, and dir itself if it is then empty. It
+// deletes symbolic links without following them, and does not enter mounts, whose content belongs
+// to someone else. If dir itself is a mount point or a link, it stays.
 func RemoveTree(dir string, ours func(name string) bool) error {
 	if err := empty(dir, ours); err != nil {
 		return err
@@ -37,13 +37,13 @@ func RemoveTree(dir string, ours func(name string) bool) error {
 	return removeEmpty(dir)
 }
 
-// removeEmpty removes a directory unless somebody has something in it or on it.
+// removeEmpty removes a directory unless it has entries or is a mount point.
 func removeEmpty(dir string) error {
 	err := unix.Rmdir(dir)
 	switch {
 	case err == nil, errors.Is(err, unix.ENOENT): // gone
 	case errors.Is(err, unix.ENOTEMPTY), errors.Is(err, unix.EEXIST), errors.Is(err, unix.EBUSY): // not empty, or a mount
-	case errors.Is(err, unix.ENOTDIR): // a link to it
+	case errors.Is(err, unix.ENOTDIR): // a symbolic link
 	default:
 		return &os.PathError{Op: "delete", Path: dir, Err: err}
 	}
@@ -56,7 +56,7 @@ func empty(dir string, ours func(name string) bool) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("delete what is in a directory: %w", err)
+		return fmt.Errorf("delete directory contents: %w", err)
 	}
 	defer top.Close() //nolint:errcheck // nothing was written
 	return emptyOpen(top, ours)
@@ -65,7 +65,7 @@ func empty(dir string, ours func(name string) bool) error {
 func emptyOpen(dir *os.File, ours func(name string) bool) error {
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
-		return fmt.Errorf("delete what is in a directory: %w", err)
+		return fmt.Errorf("delete directory contents: %w", err)
 	}
 	var errs []error
 	for _, name := range names {
@@ -76,10 +76,9 @@ func emptyOpen(dir *os.File, ours func(name string) bool) error {
 	return errors.Join(errs...)
 }
 
-// removeIn deletes what is called name in dir. Pods could write here, and users
-// into their volumes: somebody may put a link or a mount in the place of a
-// directory at any moment. So no path is followed, and it is the kernel that
-// refuses to enter a mount.
+// removeIn deletes the entry name in dir, recursively. Pods and users can write here, so a
+// directory may be replaced by a link or a mount at any moment. removeIn therefore works with
+// descriptors instead of paths, and lets the kernel refuse to enter mounts.
 func removeIn(dir *os.File, name string) error {
 	at, path := int(dir.Fd()), filepath.Join(dir.Name(), name) //nolint:gosec // a descriptor fits an int
 	fail := func(err error) error {
@@ -89,7 +88,7 @@ func removeIn(dir *os.File, name string) error {
 		case errors.Is(err, unix.EXDEV), errors.Is(err, unix.EBUSY):
 			return fmt.Errorf("delete %s: something is mounted there, which is left alone", path)
 		case errors.Is(err, unix.ENOSYS):
-			return fmt.Errorf("delete %s: Linux 5.6 or later is needed to keep out of mounts; see that none is there, and delete it yourself", path)
+			return fmt.Errorf("delete %s: Linux 5.6 or later is needed to avoid entering mounts; check that nothing is mounted there and delete it yourself", path)
 		}
 		return &os.PathError{Op: "delete", Path: path, Err: err}
 	}

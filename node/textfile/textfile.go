@@ -1,9 +1,8 @@
-// Package textfile reads text that people write, in the forms in which their
-// editors and shells save it: UTF-8 or UTF-16 with a byte order mark, and line
-// ends of Windows. Its result is plain UTF-8 with "\n" at the end of lines.
+// Package textfile reads hand-written text files as editors and shells save them: UTF-8, or UTF-16
+// with a byte order mark, with Unix or Windows line endings. The result is UTF-8 with "\n" line
+// endings.
 //
-// Any other encoding is refused with the line that shows it: what its bytes
-// mean would be a guess.
+// For any other encoding it returns an error with the line number instead of guessing.
 package textfile
 
 import (
@@ -20,7 +19,7 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// maxSize bounds a file that a person wrote: as much as a ConfigMap holds.
+// maxSize limits the file size. It equals the size limit of a ConfigMap.
 const maxSize = 1 << 20
 
 // Read returns the text of a file or a pipe. The error names the path.
@@ -33,7 +32,7 @@ func Read(path string) (string, error) {
 	return text, errors.Join(err, file.Close())
 }
 
-// ReadFrom returns all text that is left in a reader. The error names it by name.
+// ReadFrom returns the remaining text of a reader. name is used in errors.
 func ReadFrom(in io.Reader, name string) (string, error) {
 	data, err := io.ReadAll(io.LimitReader(in, maxSize+1))
 	if err == nil && len(data) > maxSize {
@@ -65,6 +64,6 @@ func Decode(data []byte) (string, error) {
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(data)), nil
 }
 
-// Invisible reports whether a character shows as nothing or as a space. Copied
-// text has such characters where nobody put them.
+// Invisible reports whether a character is white space or has no glyph. Such characters often slip
+// into copied text.
 func Invisible(r rune) bool { return unicode.IsSpace(r) || unicode.Is(unicode.Cf, r) }
