@@ -1,34 +1,32 @@
-// Package testbed runs clusters of real moot processes on one machine and
-// breaks them on purpose.
+// Package testbed runs clusters of real moot processes on one machine and injects faults.
 //
-// Each node is a machine in small: its own network, mount, pid, uts, ipc and
-// cgroup namespaces, its own root directory, /run, /dev/pts, bpffs and cgroup
-// subtree, and an init process (this program, started again under another
-// name) that reaps orphans and runs the daemon as a service manager would:
-// Type=notify, KillMode=process. Nodes hang on a bridge in a network
-// namespace of its own, which has no uplink: they reach each other, the
-// bridge, registries started by RegistryUp and machines made by Machine, and
-// nothing else.
+// Each node is a small machine. It has separate network, mount, pid, uts, ipc and cgroup
+// namespaces, and a separate root directory, /run, /dev/pts, bpffs and cgroup subtree. Its init
+// process is this binary, started again under another name. The init process reaps orphans and runs
+// the daemon like a service manager with Type=notify and KillMode=process. Nodes are attached to a
+// bridge in a separate network namespace without an uplink. They can reach only each other, the
+// bridge, registries started by RegistryUp and machines created by Machine.
 //
-// Everything is driven from outside through the built binaries; the package
-// imports no other package of this module. The state of a cluster is one
-// file, <dir>/state.json, replaced atomically and written before what it
-// describes is created, so that Down works after a crash of any command. A
-// process is named by pid and start time, so a reused pid is never signalled.
+// The package drives the built binaries from outside and imports no other package of this module.
+// The state of a cluster is one file, <dir>/state.json. It is replaced atomically, and each
+// resource is recorded before it is created, so Down works after any command has crashed. A process
+// is identified by its pid and start time, so a reused pid is never signalled.
 //
-// A cluster of several nodes is made as its user would: the first daemon
-// founds it, the others join it with a token that a member made.
+// A cluster of several nodes is created as a user would do it: the first daemon creates the
+// cluster, and the others join with a token from a member.
 //
-// Faults: Kill ends the daemon alone and Stop asks it to end, Crash ends every
-// process of a node and its link, Pause freezes a node, Cut drops all frames
-// between two sets of nodes, CutOneWay those in one direction, Lose some of a
-// node's, Delay has them take longer, Unplug pulls a node's cable.
-// Fill and SlowDown are for disks of the nodes' own, see [Config.Disk].
+// The faults are:
 //
-// After Crash the node's disk is what the page cache holds: writes that were
-// never fsynced are still there, which a real power loss does not promise. Lost
-// writes below fsync are for the store's own tests.
+//   - Kill kills only the daemon, and Stop asks it to shut down.
+//   - Crash kills every process of a node and removes its link.
+//   - Pause freezes a node.
+//   - Cut partitions two sets of nodes. CutOneWay drops the frames in one direction only.
+//   - Lose drops some of a node's frames, Delay delays them, and Unplug disconnects the node.
+//   - Fill and SlowDown affect nodes that have a separate disk, see [Config.Disk].
 //
-// The package starts no goroutine that outlives a call. It refuses to touch
-// processes, cgroups, mounts and namespaces that it did not create.
+// After Crash, the node's disk includes the page cache: writes that were never fsynced are still
+// there, although a real power loss may lose them. The store's own tests cover that case.
+//
+// The package starts no goroutine that outlives a call. It refuses to touch processes, cgroups,
+// mounts and namespaces that it did not create.
 package testbed

@@ -12,7 +12,7 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// onNodes makes a command that does one thing to nodes.
+// onNodes returns a command that applies one action to the nodes in its arguments.
 func onNodes(o *options, name, short, long string, do func(*testbed.Cluster, context.Context, ...string) error) *cobra.Command {
 	return &cobra.Command{
 		Use:     name + " NODE...",
@@ -32,42 +32,42 @@ func onNodes(o *options, name, short, long string, do func(*testbed.Cluster, con
 
 func newKill(o *options) *cobra.Command {
 	return onNodes(o, "kill", "Kill the daemons of nodes, and nothing else",
-		"Send SIGKILL to the daemons of nodes and wait for their end. Pods live on.",
+		"Send SIGKILL to the daemons of nodes and wait until they exit. Pods keep running.",
 		(*testbed.Cluster).Kill)
 }
 
 func newStop(o *options) *cobra.Command {
-	return onNodes(o, "stop", "Ask the daemons of nodes to end",
-		"Send SIGTERM to the daemons of nodes, as a service manager does, and wait for their\nend. Pods live on.",
+	return onNodes(o, "stop", "Stop the daemons of nodes gracefully",
+		"Send SIGTERM to the daemons of nodes, as a service manager does, and wait until\nthey exit. Pods keep running.",
 		(*testbed.Cluster).Stop)
 }
 
 func newCrash(o *options) *cobra.Command {
-	return onNodes(o, "crash", "Take the power of nodes",
-		`End every process of nodes at once, with their links and /run; the disks
-stay. Writes that were never fsynced stay too, as they are in the page cache
-of this machine: a real power loss may lose them.`,
+	return onNodes(o, "crash", "Simulate a power loss on nodes",
+		`Kill every process of the nodes at once, and remove their links and /run. The
+disks are kept. Writes that were never fsynced are kept too, because they are in
+this machine's page cache; a real power loss may lose them.`,
 		(*testbed.Cluster).Crash)
 }
 
 func newPause(o *options) *cobra.Command {
 	return onNodes(o, "pause", "Freeze every process of nodes",
-		"Freeze every process of nodes. Their kernel goes on: connections stay open.",
+		"Freeze every process of nodes. The kernel keeps running, so connections stay open.",
 		(*testbed.Cluster).Pause)
 }
 
 func newResume(o *options) *cobra.Command {
-	return onNodes(o, "resume", "Let paused nodes go on", "", (*testbed.Cluster).Resume)
+	return onNodes(o, "resume", "Resume paused nodes", "", (*testbed.Cluster).Resume)
 }
 
 func newUnplug(o *options) *cobra.Command {
 	var bare bool
 	cmd := &cobra.Command{
 		Use:   "unplug NODE",
-		Short: "Pull a node's cable",
-		Long: `Pull a node's cable: it hears nobody, the bridge neither. A node that is off
-boots unplugged: with its address and no default route, or, with --bare, without
-an address, as a machine does that asks for one and hears nothing.`,
+		Short: "Disconnect a node from the network",
+		Long: `Disconnect a node from the network, including the bridge. A node that is off
+boots disconnected, with its address but no default route. With --bare it has no
+address either, like a machine whose DHCP request gets no answer.`,
 		Example: "  sudo testbed crash n1; sudo testbed unplug n1; sudo testbed start n1",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -78,14 +78,14 @@ an address, as a machine does that asks for one and hears nothing.`,
 			return c.Unplug(cmd.Context(), args[0], bare)
 		},
 	}
-	cmd.Flags().BoolVar(&bare, "bare", false, "take the address and the routes as well")
+	cmd.Flags().BoolVar(&bare, "bare", false, "also remove the address and the routes")
 	return cmd
 }
 
 func newPlug(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "plug NODE",
-		Short: "Put a node's cable back, with address and default route",
+		Short: "Reconnect a node and restore its address and default route",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := o.cluster()
@@ -101,7 +101,7 @@ func newStart(o *options) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "start NODE...",
-		Short: "Bring back what kill, stop or crash took, and wait until the nodes are Ready",
+		Short: "Start nodes after kill, stop or crash, and wait until they are Ready",
 		Args:  cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			cfg, err := o.config()
@@ -124,10 +124,11 @@ func newCut(o *options) *cobra.Command {
 	var oneWay bool
 	cmd := &cobra.Command{
 		Use:   "cut NODE,... NODE,...",
-		Short: "Drop every frame between two sets of nodes",
-		Long: `Drop every frame between two sets of nodes, beside earlier cuts: of open
-connections as well. Returns when in effect. With --one-way the second set no
-longer hears the first, and the first still hears the second.`,
+		Short: "Partition the network between two sets of nodes",
+		Long: `Drop every frame between two sets of nodes, including those of open
+connections. Earlier partitions stay in place. The command returns when the
+partition is in effect. With --one-way, only the frames from the first set to
+the second are dropped.`,
 		Example: "  sudo testbed cut n1,n2 n3",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -142,7 +143,7 @@ longer hears the first, and the first still hears the second.`,
 			return do(cmd.Context(), strings.Split(args[0], ","), strings.Split(args[1], ","))
 		},
 	}
-	cmd.Flags().BoolVar(&oneWay, "one-way", false, "drop what the first set sends to the second alone")
+	cmd.Flags().BoolVar(&oneWay, "one-way", false, "drop only the frames from the first set to the second")
 	return cmd
 }
 
@@ -150,13 +151,13 @@ func newLose(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:     "lose PERCENT NODE...",
 		Short:   "Drop some of the frames of nodes, at random",
-		Long:    "Drop a percentage of the frames that nodes exchange with others, drawn at random, until\nheal. 0 drops none.",
+		Long:    "Drop a percentage of the frames that the nodes exchange with others, chosen at random,\nuntil heal. 0 drops none.",
 		Example: "  sudo testbed lose 20 n1",
 		Args:    cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			percent, err := strconv.Atoi(strings.TrimSuffix(args[0], "%"))
 			if err != nil {
-				return fmt.Errorf("%q is no percentage: 0 to 100", args[0])
+				return fmt.Errorf("invalid percentage %q: want 0 to 100", args[0])
 			}
 			c, err := o.cluster()
 			if err != nil {
@@ -170,8 +171,8 @@ func newLose(o *options) *cobra.Command {
 func newHeal(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "heal",
-		Short: "Undo all cuts, losses and delays",
-		Long:  "Undo all cuts, losses and delays. Returns when nodes that were cut off reach each other.",
+		Short: "Undo all partitions, packet loss and delays",
+		Long:  "Undo all partitions, packet loss and delays. Returns when the partitioned nodes reach each other.",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := o.cluster()

@@ -14,7 +14,7 @@ func newImage(o *options) *cobra.Command {
 	cmd := &cobra.Command{Use: "image", Short: "Build images and load them onto the nodes"}
 	load := &cobra.Command{
 		Use:     "load FILE.tar",
-		Short:   "Import an image on every node that is on",
+		Short:   "Import an image on every running node",
 		Example: "  sudo testbed image load app.tar",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -28,7 +28,7 @@ func newImage(o *options) *cobra.Command {
 	var spec testbed.ImageSpec
 	build := &cobra.Command{
 		Use:     "build BINARY FILE.tar",
-		Short:   "Make an image of a binary",
+		Short:   "Build an image from a binary",
 		Example: "  testbed image build --name example.com/app:v1 bin/app app.tar",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(_ *cobra.Command, args []string) error {
@@ -38,8 +38,8 @@ func newImage(o *options) *cobra.Command {
 	}
 	build.Flags().StringVar(&spec.Name, "name", "", "name and tag of the image")
 	build.Flags().StringVar(&spec.Path, "path", "", "path of the binary in the image (default: its name, in /)")
-	build.Flags().StringSliceVar(&spec.Links, "link", nil, "further paths of the binary in the image")
-	build.Flags().BoolVar(&spec.Libraries, "libraries", false, "add the libraries that the binary is linked to, as this machine has them")
+	build.Flags().StringSliceVar(&spec.Links, "link", nil, "additional paths of the binary in the image")
+	build.Flags().BoolVar(&spec.Libraries, "libraries", false, "add the binary's shared libraries from this machine")
 	build.Flags().StringVar(&spec.User, "user", "", "user to run as")
 	if err := build.MarkFlagRequired("name"); err != nil {
 		panic(err) // the flag is defined above
@@ -49,7 +49,7 @@ func newImage(o *options) *cobra.Command {
 }
 
 func newRegistry(o *options) *cobra.Command {
-	cmd := &cobra.Command{Use: "registry", Short: "Run image registries beside the nodes"}
+	cmd := &cobra.Command{Use: "registry", Short: "Run image registries on the nodes' network"}
 	var name string
 	up := &cobra.Command{
 		Use:   "up",
@@ -71,7 +71,7 @@ func newRegistry(o *options) *cobra.Command {
 	}
 	push := &cobra.Command{
 		Use:     "push FILE.tar NAME",
-		Short:   "Push an image, and print the reference to pull it by",
+		Short:   "Push an image, and print its pull reference",
 		Example: "  sudo testbed registry push app.tar shop/app:v1",
 		Args:    cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -87,7 +87,7 @@ func newRegistry(o *options) *cobra.Command {
 			return err
 		},
 	}
-	cmd.PersistentFlags().StringVar(&name, "name", "registry", "which registry, when there are several")
+	cmd.PersistentFlags().StringVar(&name, "name", "registry", "name of the registry, if there are several")
 	cmd.AddCommand(up, push)
 	return cmd
 }

@@ -1,5 +1,4 @@
-// Command testbed runs clusters of moot on one machine and breaks them on
-// purpose; see package testbed.
+// Command testbed runs clusters of moot on one machine and injects faults. See package testbed.
 package main
 
 import (
@@ -34,8 +33,7 @@ func main() {
 	os.Exit(1)
 }
 
-// exitStatus is the status of a command on a node, to be passed on without a
-// word.
+// exitStatus is the exit status of a command on a node. testbed exits with it and prints no error.
 type exitStatus int
 
 func (e exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(e)) }
@@ -50,11 +48,11 @@ func newRoot() *cobra.Command {
 	o := &options{}
 	root := &cobra.Command{
 		Use:   "testbed",
-		Short: "Run clusters of moot on this machine and break them on purpose",
-		Long: `Run clusters of moot on this machine and break them on purpose.
+		Short: "Run clusters of moot on this machine and inject faults",
+		Long: `Run clusters of moot on this machine and inject faults.
 
-Each node is a machine in small, in namespaces and cgroups of its own, on a
-bridge with no uplink. Everything is below one directory; down removes it all.`,
+Each node is a small machine with separate namespaces and cgroups, on a bridge
+without an uplink. All files are in one directory; down removes everything.`,
 		Example: `  sudo testbed up --nodes 3
   sudo testbed exec n1 -- kubectl get pods -A
   sudo testbed kill n1; sudo testbed start n1
@@ -64,14 +62,14 @@ bridge with no uplink. Everything is below one directory; down removes it all.`,
 		SilenceErrors: true,
 	}
 	root.PersistentFlags().StringVar(&o.dir, "dir", ".testbed", "directory of the cluster")
-	root.PersistentFlags().StringVar(&o.bin, "bin", "", "directory of the binaries under test (default: where testbed itself is)")
+	root.PersistentFlags().StringVar(&o.bin, "bin", "", "directory of the binaries under test (default: the directory of testbed)")
 	root.AddCommand(
 		newUp(o), newDown(o), newStatus(o), newExec(o), newOutside(o), newLogs(o), newDemo(o),
 		newKill(o), newStop(o), newCrash(o), newStart(o), newPause(o), newResume(o),
 		newCut(o), newLose(o), newHeal(o), newUnplug(o), newPlug(o),
 		newImage(o), newRegistry(o),
-		newPlayed(o, "run", "Have a cluster live through scenarios, and time its recoveries"),
-		newPlayed(o, "soak", "Have a cluster live through random faults for hours, and check every answer"),
+		newPlayCommand(o, "run", "Run fault scenarios on a cluster and measure its recovery"),
+		newPlayCommand(o, "soak", "Inject random faults for hours and check every response"),
 	)
 	return root
 }

@@ -1,14 +1,12 @@
-// Package caller asks a server again and again, as clients of a Service do, and
-// tells what came of it: who answered, what failed, and for how long there was
-// trouble.
+// Package caller sends repeated requests to a server, like the clients of a Service. It reports
+// which backends answered, which requests failed and how long the failures lasted.
 //
-// A [Caller] makes a fresh connection for each try and begins one by the clock,
-// whatever has become of those before. A [Holder] keeps connections open and
-// exchanges something over each. Both note every try in a tally; a report is a
-// pure function of the tries of one window of time.
+// A [Caller] opens a new connection for each request and starts requests at a fixed rate, even if
+// earlier ones are still pending. A [Holder] keeps connections open and sends requests over each.
+// Both record every attempt. A report is a pure function of the attempts in one time window.
 //
-// Goroutines end with the Run that started them. What is asked answers with an
-// [Answer] as JSON: over HTTP at /who, over UDP to any datagram.
+// Goroutines end with the Run that started them. The server must respond with an [Answer] in JSON:
+// over HTTP at /who, and over UDP to any datagram.
 package caller
 
 import (

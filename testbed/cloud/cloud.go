@@ -1,10 +1,8 @@
-// Package cloud is a small cloud: machines, load balancers and routes, behind an HTTP API.
-// It is what the sample cloud provider in the folder provider talks to, in place of a real
-// one.
+// Package cloud is a small fake cloud with machines, load balancers and routes behind an HTTP API.
+// The sample cloud provider in the provider folder uses it instead of a real cloud.
 //
-// A [Server] serves it from memory, and a [Client] asks it. Machines are made by their
-// owner, with PUT; nothing runs behind them. Load balancers get an address and forward
-// nothing.
+// A [Server] serves it from memory, and a [Client] calls it. Users create machines with PUT; they
+// are only records, and nothing runs on them. Load balancers get an address but forward nothing.
 //
 //	GET             /machines?name=NAME
 //	GET PUT DELETE  /machines/ID

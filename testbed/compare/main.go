@@ -1,8 +1,8 @@
-// Command compare has Moot, upstream Kubernetes and Docker Swarm live through the same
-// faults, under the same load, on the same machines, and prints one table.
+// Command compare runs Moot, upstream Kubernetes and Docker Swarm through the same faults, under
+// the same load and on the same machines, and prints one table.
 //
-// systems.go says how each is set up, trial.go what happens to it, record.go what clients
-// noticed. The script run beside it builds what is needed.
+// systems.go sets up each system, trial.go injects the faults, and record.go records the effect on
+// clients. The script "run" in this folder builds the required binaries.
 package main
 
 import (
@@ -23,23 +23,23 @@ import (
 	"github.com/mootkube/moot/testbed/scenario"
 )
 
-const help = `Have Moot, Kubernetes and Docker Swarm live through the same faults, and print a table.
+const help = `Run Moot, Kubernetes and Docker Swarm through the same faults, and print a table.
 
 Usage: testbed/compare/run [flags] [SYSTEM...]
 
 Systems, one after the other, all by default:
   moot              three nodes
-  kubernetes        upstream's programs; three control planes, each with a member of etcd
-  kubernetes-quick  the same, and pods that leave a lost node at once and not after 5 minutes
+  kubernetes        upstream's binaries; three control planes, each with a member of etcd
+  kubernetes-quick  the same, but pods leave a lost node at once instead of after 5 minutes
   swarm             three managers, with Debian's docker.io
 
-Each gets three machines in network namespaces and a web service with six replicas, which
-clients from outside ask a hundred times a second. They know all three machines and try the
+Each gets three machines in network namespaces and a web service with six replicas.
+External clients send 100 requests per second. They know all three machines and try the
 next when one does not answer. Then the leader's machine loses power, then that of the next
-leader, then both come back. A change, scaling another service, is asked for each time.
+leader, then both come back. At each stage, a client tries to scale another service.
 
-This needs root and takes about 25 minutes; most of it is Kubernetes' patience with nodes
-that do not answer. The first run builds Kubernetes' programs.
+This needs root and takes about 25 minutes; for most of that time Kubernetes waits for
+nodes that do not answer. The first run builds the Kubernetes binaries.
 
 Flags:
 `
@@ -67,9 +67,9 @@ type settings struct {
 func run(ctx context.Context, args []string) error {
 	var set settings
 	flags := flag.NewFlagSet("compare", flag.ContinueOnError)
-	flags.StringVar(&set.bin, "bin", "", "directory with a directory of programs for each system; testbed/compare/run makes it")
-	flags.StringVar(&set.results, "results", "", "file that keeps results: the table has those of earlier runs, too")
-	flags.StringVar(&set.logs, "logs", "", "directory for the daemons' logs when a system does not get that far")
+	flags.StringVar(&set.bin, "bin", "", "directory with one subdirectory of binaries per system; testbed/compare/run creates it")
+	flags.StringVar(&set.results, "results", "", "file that stores results, so that the table includes earlier runs")
+	flags.StringVar(&set.logs, "logs", "", "directory for the daemons' logs if a system fails")
 	flags.BoolVar(&set.verbose, "v", false, "print what the testbed does")
 	flags.Usage = func() {
 		fmt.Fprint(flags.Output(), help)

@@ -1,11 +1,10 @@
-// Package e2e tries the promises of a single node against the built
-// binaries, from outside: bin/testbed starts a cluster that all tests share,
-// kubectl inside the node does the rest. Tests that stop the daemon or the
-// node run first, one by one; the others run side by side, each in a
-// namespace of its own. Tests wait for conditions, never for time.
+// Package e2e has the end-to-end tests for a single node. They use the built binaries from outside:
+// bin/testbed starts a cluster that all tests share, and the tests run kubectl on the node. Tests
+// that stop the daemon or the node run first, one by one. The others run in parallel, each in a
+// separate namespace. Tests wait for conditions and never sleep.
 //
-// When the suite ends the cluster is taken down, whatever happened, and what
-// is left of it on the machine fails the suite.
+// The cluster is always taken down when the suite ends. Anything that it leaves on the machine
+// fails the suite.
 package e2e
 
 import (

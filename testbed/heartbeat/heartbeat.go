@@ -1,5 +1,5 @@
-// Package heartbeat is the format of a log in which pods say that they run. Pods on
-// all nodes append to one file, with times of the machine's monotonic clock.
+// Package heartbeat defines the format of a log in which pods record that they are running. Pods on
+// all nodes append to one file, with times from the machine's monotonic clock.
 package heartbeat
 
 import (

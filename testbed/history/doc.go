@@ -1,21 +1,21 @@
-// Package history decides whether the answers that clients of a cluster got are
-// answers that a single etcd could have given. Clients record each [Call], and
-// each [Watch], with one clock; the checks are pure functions of these records:
+// Package history checks whether a single etcd could have given the responses that the clients of a
+// cluster received. Clients record each [Call] and each [Watch] with one clock. The checks are pure
+// functions of these records:
 //
 //   - [CheckObjects]: the calls to each object are linearizable. An update or a
-//     delete succeeds only from the current resourceVersion, a create only where
-//     there is nothing, and a read returns the current state.
+//     delete succeeds only with the current resourceVersion, a create only if the
+//     object does not exist, and a read returns the current state.
 //   - [CheckCounters]: a counter has counted each acknowledged increment.
 //   - [CheckLeases]: no two clients hold a Lease at the same time.
-//   - [CheckWatches]: a watch tells each change once and in order, also when it
-//     goes on at another node.
+//   - [CheckWatches]: a watch delivers each change once and in order, even if it
+//     is resumed on another node.
 //
-// All of this is promised to clients whose nodes can reach each other, directly
-// or through others. What both sides of a partition did is no single history.
+// These guarantees apply to clients whose nodes can reach each other, directly or indirectly. The
+// two sides of a partition do not form a single history.
 //
-// A call without an answer may have been carried out at any time after it was
-// made, or never; the checks accept both.
+// A call without a response may have taken effect at any later time, or never. The checks accept
+// both.
 //
-// [CheckOnce] checks another record, the heartbeats of pods: no identity runs twice
-// at the same time. This is promised in partitions, too.
+// [CheckOnce] checks the heartbeats of pods instead: no identity runs twice at the same time. This
+// guarantee also holds during partitions.
 package history

@@ -1,13 +1,11 @@
-// Package leak tells what a cluster has left behind on the machine. A test
-// takes a Snapshot before and one after, and what the second has beyond the
-// first is the leak: processes of ours, cgroups, mounts, namespaces held by
-// mounts, links, nftables tables, eBPF pins, changed sysctls. BPF lists eBPF
-// programs, maps and links, for those who compare them on a quiet machine.
+// Package leak finds resources that a cluster has left on the machine. A test takes a Snapshot
+// before and after, and anything new in the second one is a leak: Moot's processes, cgroups,
+// mounts, namespaces held by mounts, links, nftables tables, eBPF pins and changed sysctls. BPF
+// lists eBPF programs, maps and links; comparing those requires an otherwise idle machine.
 //
-// The package only reads. What belongs to another cluster that is up is not
-// listed, and no sysctls and delegated cgroup controllers while there is one.
-// What unrelated programs do in the meantime may show up in mounts and links;
-// processes and cgroups are told by names that only this project uses.
+// The package only reads. It omits the resources of other running clusters and, while there is one,
+// sysctls and delegated cgroup controllers. Unrelated programs may cause differences in mounts and
+// links. Processes and cgroups are recognized by names that only this project uses.
 package leak
 
 import (

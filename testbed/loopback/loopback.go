@@ -1,9 +1,9 @@
-// Package loopback gives tests addresses of the loopback network that stay theirs.
+// Package loopback reserves loopback addresses for tests.
 //
-// A port that the kernel chose, and that was closed again so that what is tested
-// can listen on it, may be anyone's a moment later: the kernel gives it to the
-// next connection of another test. So these lie below those that it chooses from,
-// and each is claimed by name against other test processes.
+// A test could let the kernel choose a port and close it again, so that the code under test can
+// listen on it. But the kernel may then give that port to another test's connection. So this
+// package uses ports below the ephemeral range, and locks each one by name against other test
+// processes.
 package loopback
 
 import (

@@ -1,11 +1,11 @@
-// Command play has a cluster live through a scenario while a web service on it is under
-// load: nodes lose power, links fail, users change things. It tells how long each recovery
-// took, in the terminal and on a page, and fails when what must hold does not.
+// Command play runs a scenario on a cluster whose web service is under load: nodes lose power,
+// links fail and users make changes. It reports how long each recovery took, in the terminal and on
+// a web page, and fails if a required condition does not hold.
 //
-// A scenario is a short file (scenarios, file.go) of steps (actions.go) and of what must
-// hold after them (conditions.go). player.go plays it, watch.go looks at the cluster,
-// clients.go are the load, and story.go has what happened told. soak.go has a cluster live
-// through random faults instead.
+// A scenario is a short YAML file (scenarios, file.go) with steps (actions.go) and the conditions
+// that must hold after them (conditions.go). player.go runs it, watch.go observes the cluster,
+// clients.go generates the load, and story.go reports the events. soak.go injects random faults
+// instead of a scenario.
 package main
 
 import (
@@ -84,7 +84,7 @@ func newRun() *cobra.Command {
 	set := settings{bin: "bin", listen: "127.0.0.1:0"}
 	cmd := &cobra.Command{
 		Use:   "run NAME|FILE...",
-		Short: "Have a cluster live through scenarios, and time its recoveries",
+		Short: "Run fault scenarios on a cluster and measure its recovery",
 		Long:  long(),
 		Example: `  sudo bin/testbed run chaos
   sudo bin/testbed run --nodes 3 --page story.html my.yaml
@@ -101,12 +101,12 @@ func newRun() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVar(&set.all, "all", false, "run all scenarios that have names, one after the other")
-	f.BoolVar(&set.check, "check", false, "only read the scenarios")
-	f.StringVar(&set.page, "page", "", "HTML file that gets the whole story")
-	f.StringVar(&set.listen, "listen", set.listen, "address for browsers on this machine")
+	f.BoolVar(&set.all, "all", false, "run all built-in scenarios, one after the other")
+	f.BoolVar(&set.check, "check", false, "only validate the scenarios")
+	f.StringVar(&set.page, "page", "", "write the full report to this HTML file")
+	f.StringVar(&set.listen, "listen", set.listen, "address of the live web page on this machine")
 	f.StringVar(&set.logs, "logs", "", "directory for the daemons' logs when a scenario fails")
-	f.IntVar(&set.nodes, "nodes", 0, "how many nodes (default: as the scenario says, or 5; 3 if there is no memory for 5)")
+	f.IntVar(&set.nodes, "nodes", 0, "number of nodes (default: from the scenario, or 5; 3 if memory is too small for 5)")
 	f.StringVar(&set.bin, "bin", set.bin, "directory of the binaries")
 	f.BoolVarP(&set.verbose, "verbose", "v", false, "print what the testbed does")
 	return cmd
@@ -115,7 +115,7 @@ func newRun() *cobra.Command {
 // long describes the format of the files.
 func long() string {
 	var b strings.Builder
-	b.WriteString("Start a cluster in network namespaces, have it live through scenarios, and take it down.\nThis needs root.\n\nScenarios:\n")
+	b.WriteString("Start a cluster in network namespaces, run scenarios on it, and take it down.\nThis needs root.\n\nScenarios:\n")
 	for _, name := range scenarioNames() {
 		s, err := readScript(name)
 		if err != nil {
@@ -135,20 +135,20 @@ A scenario is a YAML file:
       then: {one leader: 10s, 6 pods: 30s, answers: 30s}
       stays: {6 pods: 10s}
 
-With "disk: 2Gi" above the steps the data of each node is on a disk of its own, which the
-actions fill, slow and repair need. With "version: COMMIT" nodes run that version at first,
-which make bin/older/COMMIT builds, until they are upgraded.
+"disk: 2Gi" above the steps gives each node a separate data disk. The actions fill, slow
+and repair need that. With "version: COMMIT", nodes run that version until they are
+upgraded. Build it with make bin/older/COMMIT.
 
-Each step has one action. What belongs to it:
+Each step has one action and may have these fields:
 
   then          conditions that must become true, within 3m or the time that follows
   stays         conditions that must remain true, for 3m or the time that follows
-  text          how the story tells the step; NODES in it are its nodes
-  optional      true: the step is left out when there is no such node
+  text          description of the step in the report; NODES is replaced by its nodes
+  optional      true: skip the step if there is no such node
   on            the nodes on which run runs its command (default: first)
-  says          what the command must print; it has 3m
-  by            how much longer delay has packets take, up to 1s (default: 50ms)
-  writes        how many writes a second slow leaves (default: 20)
+  says          text that the command must print within 3m
+  by            the latency that delay adds, up to 1s (default: 50ms)
+  writes        writes per second that slow allows (default: 20)
 
 Actions:
 `)
@@ -159,7 +159,7 @@ Actions:
 	for _, name := range slices.Sorted(maps.Keys(sets)) {
 		fmt.Fprintf(&b, "  %-13s %s\n", name, sets[name].about)
 	}
-	b.WriteString("\nConditions:\n  N pods        so many pods of the web service or more are ready, on each side of a partition\n")
+	b.WriteString("\nConditions:\n  N pods        at least N pods of the web service are ready, on each side of a partition\n")
 	for _, name := range slices.Sorted(maps.Keys(conditions)) {
 		fmt.Fprintf(&b, "  %-13s %s\n", name, conditions[name].about)
 	}

@@ -28,22 +28,22 @@ func newSoak() *cobra.Command {
 	set := soak{bin: "bin", hours: 1, nodes: 3}
 	cmd := &cobra.Command{
 		Use:   "soak",
-		Short: "Have a cluster live through random faults for hours, and check every answer",
-		Long: `Start a cluster, let its nodes fail at random for some hours while clients work on all of
-them, and check that they were answered as by one etcd and that no acknowledged write is
-lost. At the first failure the daemons' logs and stores and the calls of the clients go into
-one archive. A seed draws the same faults at the same times; which nodes they meet depends on
-who leads. This needs root.`,
+		Short: "Inject random faults for hours and check every response",
+		Long: `Start a cluster and let its nodes fail at random for some hours while clients use all of
+them. Check that the clients get the responses of a single etcd and that no acknowledged
+write is lost. At the first failure, the daemons' logs and stores and the clients' calls are
+saved in one archive. The same seed gives the same faults at the same times, but the affected
+nodes depend on which node is the leader. This needs root.`,
 		Example: `  sudo bin/testbed soak --hours 1
   sudo bin/testbed soak --hours 0.5 --seed 7 --nodes 5`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return set.run(cmd.Context()) },
 	}
 	f := cmd.Flags()
-	f.Float64Var(&set.hours, "hours", set.hours, "how long")
-	f.Uint64Var(&set.seed, "seed", set.seed, "draws the faults (default: a random one)")
-	f.IntVar(&set.nodes, "nodes", set.nodes, "how many nodes")
-	f.StringVar(&set.archive, "archive", "", "file for what a failure leaves (default soak-SEED.tar.gz)")
+	f.Float64Var(&set.hours, "hours", set.hours, "duration in hours")
+	f.Uint64Var(&set.seed, "seed", set.seed, "seed for the random faults (default: random)")
+	f.IntVar(&set.nodes, "nodes", set.nodes, "number of nodes")
+	f.StringVar(&set.archive, "archive", "", "archive for the logs and stores after a failure (default soak-SEED.tar.gz)")
 	f.StringVar(&set.bin, "bin", set.bin, "directory of the binaries")
 	return cmd
 }

@@ -1,6 +1,6 @@
-// Package provider is a provider of machines for node autoscaling: it switches machines of
-// the testbed on when they are ordered, and wipes them when they are deleted. It speaks
-// cluster-autoscaler's external gRPC protocol, and is an example of how to.
+// Package provider is a machine provider for node autoscaling. It powers on testbed machines when
+// they are ordered and wipes them when they are deleted. It implements cluster-autoscaler's
+// external gRPC protocol and serves as an example of it.
 package provider
 
 import (

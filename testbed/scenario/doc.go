@@ -1,17 +1,18 @@
-// Package scenario holds what is done to a cluster of several nodes to see
-// whether its promises hold: each scenario is a method of [Bed] that drives real
-// daemons in a testbed, breaks them, and returns an error for a promise that does
-// not hold. What it measures it prints; no time is ever a reason to fail, but the
-// patience with which a condition is waited for.
+// Package scenario has the test scenarios for clusters of several nodes. README.md lists them and
+// explains how to add one.
 //
-// The same scenarios run small in the end-to-end tests and at full size in the
-// accept command. [Run] makes the cluster, takes it down whatever happens, and
-// looks for what is left of it on the machine.
+// Each scenario is a method of [Bed]. It drives real daemons in a testbed, injects faults, and
+// returns an error if a guarantee does not hold. It prints the times that it measures. Most
+// scenarios fail on time only if a wait exceeds [Options.Patience].
 //
-// A scenario leaves the cluster whole: all nodes on, plugged in, not cut. Its
-// clients sit on the bridge beside the nodes, where no cut reaches, but for what
-// it runs on a node itself.
+// The end-to-end tests run the scenarios at a small size, and the accept command runs them at full
+// size. [Run] creates the cluster, always takes it down again, and checks that nothing is left on
+// the machine.
 //
-// Goroutines end with the call that started them. The package imports no other
-// room of this module.
+// A scenario leaves the cluster healthy: all nodes are on and connected, with no partition. Its
+// clients run on the bridge next to the nodes, where partitions do not affect them, unless the
+// scenario runs them on a node.
+//
+// Goroutines end with the call that started them. The package imports nothing of this module
+// outside testbed.
 package scenario

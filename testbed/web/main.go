@@ -1,29 +1,29 @@
 // Command web is the small app that demos and tests run in pods: one static
-// binary that serves HTTP, can be a validating webhook, asks as a client of a
-// Service does, and brings the few tools that tests need inside a container.
+// binary that serves HTTP, can be a validating webhook, acts as a client of a
+// Service, and provides the few tools that tests need inside a container.
 //
-//	web [serve]         serve HTTP; see serve.go for what it answers
+//	web [serve]         serve HTTP; see serve.go for the paths
 //	web webhook         serve a validating webhook over TLS; see webhook.go
 //	web api             serve an aggregated API over TLS; see webhook.go
-//	web ask ADDRESS     ask a server again and again; see ask.go
-//	web hold ADDRESS    ask over connections that are kept; see ask.go
-//	web forward NAME:PORT  pass connections on to what the name leads to; see forward.go
-//	web lookup NAME     print the addresses of a name, a line each
+//	web ask ADDRESS     send repeated requests to a server; see ask.go
+//	web hold ADDRESS    the same, over persistent connections; see ask.go
+//	web forward NAME:PORT  forward connections to the addresses of the name; see forward.go
+//	web lookup NAME     print the addresses of a name, one per line
 //	web query TYPE NAME print records of a name; see query.go
-//	web owners ADDRESS  print which machines on the link say they have an address; see owners.go
+//	web owners ADDRESS  print the machines on the link that announce an address; see owners.go
 //	web nameserver ADDRESS ANSWER  serve one answer to all names; see query.go
 //	web identity LOG [SECONDS]  log that this pod runs; see identity.go
 //	web cat FILE...     print files
 //	web echo [ARG...]   print arguments
 //	web env             print the environment
 //	web write FILE ARG  write the argument to a file
-//	web get URL         print what a URL answers
+//	web get URL         print the response from a URL
 //	web touch FILE      create a file
 //	web sleep SECONDS   wait
-//	web exit STATUS     end with that status
+//	web exit STATUS     exit with that status
 //	web read            print each line of the input with "got "
 //
-// Called by the name tar it packs and unpacks, as kubectl cp wants it.
+// When it is called as tar, it packs and unpacks archives for kubectl cp.
 package main
 
 import (

@@ -1,6 +1,5 @@
-// Command standin takes the place of a Prometheus in an image of that name: it
-// takes any flags and answers every request, which is all that the operator
-// and the kubelet ask of it.
+// Command standin replaces Prometheus in an image of that name. It accepts any flags and answers
+// every request, which is all that the operator and the kubelet need.
 package main
 
 import (

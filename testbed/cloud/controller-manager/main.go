@@ -3,7 +3,7 @@
 //
 //	controller-manager --cloud-provider sample --cloud-config FILE --cluster-cidr 10.42.0.0/16
 //
-// The file has the url of the cloud, see [provider.Config]. deploy.yaml runs it in a cluster,
+// The file has the URL of the cloud, see [provider.Config]. deploy.yaml runs it in a cluster,
 // on-leader.yaml on Moot's leader.
 package main
 

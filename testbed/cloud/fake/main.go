@@ -1,8 +1,8 @@
-// Command fake serves the small cloud of package cloud, from memory:
+// Command fake serves the fake cloud of package cloud from memory:
 //
 //	fake --listen 192.0.2.1:8080 --load-balancers 198.51.100.0/24
 //
-// It has no passwords: whoever reaches it may change everything.
+// It has no authentication: anyone who can reach it can change everything.
 package main
 
 import (

@@ -1,9 +1,9 @@
-// Package provider is a sample cloud provider: what a cloud controller manager calls to
-// learn of machines and to make load balancers and routes. It turns each call into one or two
-// requests to a [cloud.Client] and keeps nothing between them.
+// Package provider is a sample cloud provider. A cloud controller manager calls it to look up
+// machines and to create load balancers and routes. It turns each call into one or two requests to
+// a [cloud.Client] and keeps no state.
 //
-// Its name is [Name]. An error of the cloud is returned, and the controllers try again; only
-// an answer that a machine is not there makes them delete its Node.
+// Its name is [Name]. It returns errors from the cloud, and the controllers retry. They delete a
+// Node only if the cloud answers that its machine does not exist.
 package provider
 
 import (

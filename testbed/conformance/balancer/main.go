@@ -1,12 +1,10 @@
-// Command balancer stands between Kubernetes clients and several API servers,
-// and sends every request to the next of them in turn, whatever connection it
-// came on.
+// Command balancer is a proxy between Kubernetes clients and several API servers. It distributes
+// requests round-robin, regardless of the connection that they arrive on.
 //
 //	balancer -kubeconfig FILE -out FILE [-listen ADDR] URL...
 //
-// It writes a copy of the kubeconfig that leads clients to itself, says
-// "serving" on standard output, and then logs each answer with the server it
-// came from. It serves until it is killed.
+// It writes a copy of the kubeconfig that points to itself, prints "serving" on standard output,
+// and then logs each response with the server that sent it. It runs until it is killed.
 package main
 
 import (

@@ -1,14 +1,13 @@
-// Command images makes the container images that upstream's conformance
-// suite runs, without a registry: from a Debian file tree and from programs
-// built out of upstream's own sources.
+// Command images builds the container images for upstream's conformance suite without a registry.
+// It uses a Debian file tree and binaries built from upstream's sources.
 //
 //	images -base rootfs.tar -bin DIR -src DIR -out images.tar
 //	images -serve ADDR -out images.tar
 //
-// The directory of the first form holds the static programs agnhost,
-// busybox, etcd, nnp, pause and sample-apiserver. All images land in one tar,
-// under the names the suite asks for and with shared layers, as docker load
-// and moot image import take it. The second form is a registry of them.
+// In the first form, -bin holds the static binaries agnhost, busybox, etcd, nnp, pause and
+// sample-apiserver. All images go into one tar file, with shared layers and the names that the
+// suite uses. docker load and moot image import accept that file. The second form serves the images
+// as a registry.
 package main
 
 import (

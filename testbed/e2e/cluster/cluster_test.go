@@ -1,8 +1,7 @@
-// Package cluster tries the promises of many nodes, small: one cluster of three
-// that all tests share, one after the other, in the order they are written. Each
-// leaves the cluster whole for the next; after a failure the rest is left out,
-// for what they would say is of no use. The accept command runs the same
-// scenarios at full size.
+// Package cluster has the end-to-end tests for several nodes. They share one cluster of three nodes
+// and run sequentially, in source order. Each test leaves the cluster healthy for the next. After a
+// failure the remaining tests are skipped, because their results would be meaningless. The accept
+// command runs the same scenarios at full size.
 package cluster
 
 import (

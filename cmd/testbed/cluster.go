@@ -32,8 +32,8 @@ func newUp(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "up",
 		Short: "Start a cluster and wait until every node is Ready",
-		Long: `Start a cluster and wait until every node is Ready: the first node founds it,
-the others join it side by side with a token that the first has made.`,
+		Long: `Start a cluster and wait until every node is Ready. The first node creates the
+cluster, and the others join in parallel with a token from the first.`,
 		Example: `  sudo testbed up --nodes 3
   sudo testbed up --moot-arg=--kubelet-arg=max-pods=20`,
 		Args: cobra.NoArgs,
@@ -54,10 +54,10 @@ the others join it side by side with a token that the first has made.`,
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&nodes, "nodes", 1, "how many nodes")
-	f.StringArrayVar(&args, "moot-arg", nil, "flag for moot up on every node (repeat)")
-	f.StringVar(&daemon, "daemon", "", `command to run instead of "moot up", its word taken for ready`)
-	f.BoolVar(&standalone, "standalone", false, "nodes that do not join each other")
+	f.IntVar(&nodes, "nodes", 1, "number of nodes")
+	f.StringArrayVar(&args, "moot-arg", nil, "flag for moot up on every node (repeatable)")
+	f.StringVar(&daemon, "daemon", "", `command to run instead of "moot up"; its readiness notification is trusted`)
+	f.BoolVar(&standalone, "standalone", false, "do not join the nodes into one cluster")
 	f.DurationVar(&timeout, "timeout", 5*time.Minute, "how long a node may take to become Ready")
 	return cmd
 }
@@ -65,7 +65,7 @@ the others join it side by side with a token that the first has made.`,
 func newDown(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "down",
-		Short: "End the cluster and leave nothing behind, disks and logs included",
+		Short: "Stop the cluster and remove everything, including disks and logs",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := o.cluster()
@@ -81,7 +81,7 @@ func newExec(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "exec NODE -- COMMAND [ARG...]",
 		Short: "Run a command on a node",
-		Long: `Run a command in all namespaces of a node and a cgroup leaf of its own, with
+		Long: `Run a command in all namespaces of a node and in a separate leaf cgroup, with
 KUBECONFIG set and the binaries under test first on PATH. Input, output,
 signals and the exit status are passed through.`,
 		Example: `  sudo testbed exec n1 -- kubectl get pods -A
@@ -107,9 +107,9 @@ signals and the exit status are passed through.`,
 func newOutside(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "outside -- COMMAND [ARG...]",
-		Short: "Run a command beside the nodes, as a client that is none of them",
-		Long: `Run a command with a network of its own on the nodes' bridge, and the files of
-this machine. Input, output, signals and the exit status are passed through.`,
+		Short: "Run a command as an external client on the nodes' network",
+		Long: `Run a command in a separate network namespace on the nodes' bridge, with this
+machine's files. Input, output, signals and the exit status are passed through.`,
 		Example: `  sudo testbed outside -- curl -s http://10.77.0.11/`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() != 0 || len(args) == 0 {
@@ -158,7 +158,7 @@ func passThrough(ctx context.Context, argv []string, run func(context.Context, t
 	return nil
 }
 
-// without passes signals on but for those in drop, until the process ends.
+// without forwards all signals except those in drop, until the process ends.
 func without(_ context.Context, in <-chan os.Signal, drop ...os.Signal) <-chan os.Signal {
 	out := make(chan os.Signal, cap(in))
 	go func() {
@@ -179,7 +179,7 @@ func newLogs(o *options) *cobra.Command {
 	var follow bool
 	cmd := &cobra.Command{
 		Use:   "logs NODE",
-		Short: "Print what the daemon of a node has said",
+		Short: "Print the log of a node's daemon",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			c, err := o.cluster()
@@ -189,7 +189,7 @@ func newLogs(o *options) *cobra.Command {
 			return c.Logs(cmd.Context(), args[0], os.Stdout, follow)
 		},
 	}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on with what it says next")
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new log lines")
 	return cmd
 }
 
@@ -197,7 +197,7 @@ func newStatus(o *options) *cobra.Command {
 	var output string
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show the nodes, cuts and registries of the cluster",
+		Short: "Show the nodes, partitions and registries of the cluster",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := o.cluster()
@@ -216,10 +216,10 @@ func newStatus(o *options) *cobra.Command {
 				enc.SetIndent("", "  ")
 				return enc.Encode(st)
 			}
-			return fmt.Errorf("unknown output %q: json is possible", output)
+			return fmt.Errorf("unknown output format %q: want json", output)
 		},
 	}
-	cmd.Flags().StringVarP(&output, "output", "o", "", "json")
+	cmd.Flags().StringVarP(&output, "output", "o", "", "output format: json")
 	return cmd
 }
 

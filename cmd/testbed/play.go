@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// newPlayed passes a command on to a program of its own: this one is also the first process
-// of each node, and stays small without the clients.
-func newPlayed(o *options, name, short string) *cobra.Command {
+// newPlayCommand returns a command that executes the separate play binary. The testbed binary is
+// also the init process of each node, so it must stay small and cannot link the Kubernetes clients.
+func newPlayCommand(o *options, name, short string) *cobra.Command {
 	return &cobra.Command{
 		Use:                name,
 		Short:              short,
@@ -24,7 +24,7 @@ func newPlayed(o *options, name, short string) *cobra.Command {
 			}
 			play := filepath.Join(cfg.Bin, "play")
 			err = unix.Exec(play, slices.Concat([]string{play, name, "--bin", cfg.Bin}, args), os.Environ())
-			return fmt.Errorf("start %s, which make build builds: %w", play, err)
+			return fmt.Errorf("start %s (run make build to build it): %w", play, err)
 		},
 	}
 }
