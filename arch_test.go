@@ -19,7 +19,7 @@ var mayImport = map[string][]string{
 	"cmd/moot":        {"node", "cmd/dashboard", "cmd/moot-shim"},
 	"cmd/moot-shim":   {"node/net/host", "node/fence"},
 	"cmd/testbed":     {"testbed"},
-	"cmd/dashboard":   {},
+	"cmd/dashboard":   {"node/atomicfile"},
 	"node":            {"sched", "ebpf", "gossip/etcd", "gossip/store", "gossip/crdt", "gossip", "gossip/primary", "gossip/wake", "node/net/host", "node/fence", "node/atomicfile"},
 	"node/fence":      {"node/atomicfile"},
 	"node/atomicfile": {},

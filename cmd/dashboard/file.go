@@ -1,16 +1,16 @@
 package dashboard
 
 import (
-	"crypto/rand"
 	"crypto/sha256"
 	"embed"
 	"encoding/base64"
-	"errors"
 	"fmt"
+	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 //go:embed page
@@ -27,7 +27,7 @@ var readSource = sync.OnceValue(func() source {
 		for _, name := range names {
 			data, err := sources.ReadFile("page/" + name)
 			if err != nil {
-				panic(err) // it is in this program
+				panic(err) // the file is embedded
 			}
 			text.Write(data)
 		}
@@ -39,8 +39,8 @@ var readSource = sync.OnceValue(func() source {
 	}
 })
 
-// policy is a Content-Security-Policy that lets the page's own script and style run and
-// nothing else, beside what more allows.
+// policy returns a Content-Security-Policy that allows only the page's own script and style, plus
+// the directives in more.
 func policy(more string) string {
 	hash := func(text string) string {
 		sum := sha256.Sum256([]byte(text))
@@ -59,7 +59,7 @@ func document(policy string, record []byte) []byte {
 	).Replace(s.html))
 }
 
-// file is a whole page that asks for nothing more.
+// file returns a self-contained page.
 func file(r Record) ([]byte, error) {
 	record, err := encode(&r, 0, "", 0)
 	if err != nil {
@@ -68,41 +68,30 @@ func file(r Record) ([]byte, error) {
 	return document(policy(""), record), nil
 }
 
-// WriteFile writes the page as one HTML file with the record in it, which opens from disk
-// without a network. A file that was there is replaced once the new one is complete.
+// WriteFile writes the page and the record as one HTML file that works without a network. It
+// replaces an existing file atomically.
 func WriteFile(path string, r Record) error {
 	text, err := file(r)
 	if err != nil {
 		return err
 	}
 	if there, err := os.Stat(path); err == nil && !there.Mode().IsRegular() {
-		return fmt.Errorf("write %s: it is there and no regular file", path)
+		return fmt.Errorf("write %s: it exists and is not a regular file", path)
 	}
-	temporary := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+"."+rand.Text())
-	if err := write(temporary, text); err != nil {
-		return errors.Join(fmt.Errorf("write page: %w", err), remove(temporary))
-	}
-	if err := os.Rename(temporary, path); err != nil {
-		return errors.Join(fmt.Errorf("write page: %w", err), remove(temporary))
+	if err := atomicfile.Write(path, text, 0o644&^umask()); err != nil {
+		return fmt.Errorf("write page %s: %w", path, err)
 	}
 	return nil
 }
 
-func write(path string, text []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644) //nolint:gosec // a page to be looked at
-	if err != nil {
-		return err
+// umask returns the process's umask, which atomicfile does not apply. It reads /proc because the
+// system call cannot read the mask without changing it. Without /proc it returns a strict mask.
+func umask() fs.FileMode {
+	status, _ := os.ReadFile("/proc/self/status")
+	_, value, _ := strings.Cut(string(status), "\nUmask:")
+	var mask fs.FileMode
+	if _, err := fmt.Sscanf(value, "%o", &mask); err != nil {
+		return 0o077
 	}
-	_, err = f.Write(text)
-	if err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
-}
-
-func remove(path string) error {
-	if err := os.Remove(path); !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return nil
+	return mask
 }

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 )
 
@@ -257,5 +258,21 @@ func TestWriteFile(t *testing.T) {
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 {
 		t.Errorf("files are left behind: %v, %v", left, err)
+	}
+}
+
+// The page may show private data, so a strict umask must apply to it.
+func TestWriteFileAppliesUmask(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "out.html")
+	defer syscall.Umask(syscall.Umask(0o027))
+	if err := WriteFile(path, Record{}); err != nil {
+		t.Fatal(err)
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := info.Mode().Perm(); got != 0o640 {
+		t.Errorf("mode %o, want 640", got)
 	}
 }
