@@ -3,7 +3,7 @@ package dashboard
 import "slices"
 
 const (
-	maxStates = 100_000 // of nodes, in all moments
+	maxStates = 100_000 // node states, summed over all moments
 	maxEvents = 1000
 )
 
@@ -25,8 +25,8 @@ func countStates(moments []Moment) (count int) {
 	return count
 }
 
-// joinOld halves the number of moments in the older half: each time it is called, what
-// is long ago gets coarser.
+// joinOld halves the number of moments in the older half, so that old data gets coarser with each
+// call.
 func joinOld(moments []Moment) []Moment {
 	old := max(2, len(moments)/2)
 	old -= old % 2
@@ -37,8 +37,8 @@ func joinOld(moments []Moment) []Moment {
 	return append(joined, moments[old:]...)
 }
 
-// join is b with what must not be lost of a, the moment before: requests, and that a node
-// was not on.
+// join merges moment a into the following moment b. It adds up the requests, and keeps a node's
+// state from a if the node was not on.
 func join(a, b Moment) Moment {
 	if a.Load != nil {
 		sum := *a.Load

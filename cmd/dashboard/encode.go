@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// sent is a record on its way to the page's script.
+// sent is the form in which the page's script receives a record.
 type sent struct {
 	Record
 	History      string       `json:"history"` // to be sent back, with the number of moments
@@ -16,7 +16,7 @@ type sent struct {
 	Moments      []sentMoment `json:"moments"`
 }
 
-// sentMoment leaves out what is as it was the moment before.
+// sentMoment omits the nodes that are unchanged since the previous moment.
 type sentMoment struct {
 	At    float64  `json:"at"`
 	Nodes []Node   `json:"nodes,omitempty"`

@@ -10,18 +10,17 @@ import (
 	"sync"
 )
 
-// Page serves a record that grows while it is looked at. Its methods may be called from
-// many goroutines.
+// Page serves a growing record to browsers. It is safe for concurrent use.
 type Page struct {
 	mux http.ServeMux
 
 	mu      sync.Mutex
 	record  Record
-	history string // another one when moments that browsers have were changed
+	history string // random ID; changes when moments that browsers already have are changed
 	objects int    // counts the changes of Record.Objects
 }
 
-// New returns the page of a record, which may have a title and a beginning only.
+// New returns the page of a record. The record needs only a title and a start time.
 func New(r Record) *Page {
 	p := &Page{record: r.clone(), history: rand.Text()}
 	p.record.bound()
@@ -31,13 +30,13 @@ func New(r Record) *Page {
 	return p
 }
 
-// Update has change work on the record and shows the result. change must not keep the
-// record, nor change moments that it has already: it appends to them. It may change
-// events, and sets Objects to others instead of changing them.
+// Update calls change on the record and shows the result. change must not retain the record. It may
+// append moments but not modify existing ones. It may modify events. It must replace Objects
+// instead of modifying them.
 //
-// A record holds 100,000 states of nodes and 1,000 events. Past that, moments of long ago
-// are joined, two of them to one, and the oldest events go: find an event by its text and
-// time, not by its index of before.
+// A record holds 100,000 node states and 1,000 events. Beyond that, old moments are merged in pairs
+// and the oldest events are dropped. So find an event by its text and time, not by an earlier
+// index.
 func (p *Page) Update(change func(*Record)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -76,8 +75,8 @@ func (r *Record) clone() Record {
 	return c
 }
 
-// ServeHTTP answers browsers on this machine only: a page from elsewhere whose name was
-// made to lead here (DNS rebinding) sends that name as the host.
+// ServeHTTP answers only requests for a loopback host name. This stops DNS rebinding, where a
+// foreign page sends its own name as the host.
 func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("X-Content-Type-Options", "nosniff")
@@ -91,7 +90,7 @@ func (p *Page) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.mux.ServeHTTP(w, r)
 }
 
-// isLocal reports whether a Host header names this machine from within.
+// isLocal reports whether a Host header is localhost or a loopback address.
 func isLocal(host string) bool {
 	if i := strings.LastIndexByte(host, ':'); i > strings.LastIndexByte(host, ']') {
 		host = host[:i]
@@ -106,10 +105,10 @@ func isLocal(host string) bool {
 func (p *Page) servePage(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Security-Policy", policy("connect-src 'self'; frame-ancestors 'none'; "))
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	_, _ = w.Write(document("", []byte("null"))) // the browser hung up: nobody to tell
+	_, _ = w.Write(document("", []byte("null"))) // fails only if the browser has disconnected
 }
 
-// serveRecord sends what a browser does not have yet: it says in the query what it has.
+// serveRecord sends the data that a browser lacks. The query says what it already has.
 func (p *Page) serveRecord(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
 	from, _ := strconv.Atoi(query.Get("from")) // without a number it gets everything

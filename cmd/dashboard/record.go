@@ -1,11 +1,10 @@
 // Package dashboard shows a cluster in a browser: live, and afterwards as one HTML file.
 //
-// Whoever knows the cluster fills a [Record]: `moot dashboard` from the API of a real one,
-// `testbed run` from its nodes in network namespaces. The page draws what the record has
-// and leaves out what it lacks.
+// The caller fills a [Record]: `moot dashboard` from the API of a real cluster, `testbed run` from
+// its nodes in network namespaces. The page draws only the parts that the record has.
 //
-// A live page is an [http.Handler], to be served on 127.0.0.1; browsers ask it every second
-// for what is new, and go on when it was away:
+// A live page is an [http.Handler] to be served on 127.0.0.1. Browsers poll it every second, and
+// resume after an outage:
 //
 //	page := dashboard.New(dashboard.Record{Title: "Chaos on 5 nodes", Began: began})
 //	go http.Serve(listener, page)
@@ -13,7 +12,7 @@
 //	page.Update(func(r *dashboard.Record) { r.Ended = true })
 //	err := dashboard.WriteFile("chaos.html", page.Record())
 //
-// It starts no goroutines. What it keeps is bounded; see [Page.Update].
+// It starts no goroutines. Its memory is bounded; see [Page.Update].
 package dashboard
 
 import "time"
@@ -26,7 +25,7 @@ type Record struct {
 	Moments []Moment  `json:"moments"` // the newest last, about one a second
 	Events  []Event   `json:"events"`  // by time
 	Objects *Objects  `json:"objects,omitempty"`
-	Problem string    `json:"problem,omitempty"` // why nothing new comes at the moment, and what to do
+	Problem string    `json:"problem,omitempty"` // why updates have stopped, and what to do
 }
 
 // Moment is the cluster at one instant. Times are seconds since Record.Began.
@@ -45,19 +44,19 @@ type Node struct {
 	Pods   int    `json:"pods"`   // that are ready on it
 	Behind int    `json:"behind"` // changes that it has yet to copy
 
-	PodsUnknown bool `json:"podsUnknown,omitempty"` // Pods says nothing
+	PodsUnknown bool `json:"podsUnknown,omitempty"` // ignore Pods
 }
 
-// State is how a node is.
+// State is the state of a node.
 type State string
 
 // States of a node.
 const (
 	On      State = "on"
-	Suspect State = "suspect" // not heard from for a moment
+	Suspect State = "suspect" // has just stopped answering
 	Paused  State = "paused"
 	Off     State = "off"     // dead, or switched off
-	Unknown State = "unknown" // nobody could be asked
+	Unknown State = "unknown" // no member answers
 )
 
 // Load counts the requests of clients outside of the cluster since the moment before.
@@ -75,7 +74,7 @@ type Event struct {
 	Recoveries []Recovery `json:"recoveries,omitempty"` // added as they happen
 }
 
-// Kind is what an event is.
+// Kind is the type of an event.
 type Kind string
 
 // Kinds of events.
@@ -92,7 +91,7 @@ type Recovery struct {
 	Seconds float64 `json:"seconds"`
 }
 
-// Objects are what only a real cluster's page lists. Lists that are nil are not shown.
+// Objects are the tables on a real cluster's page. Nil lists are not shown.
 type Objects struct {
 	Members   []Member   `json:"members"`
 	Pods      []Pod      `json:"pods"`
@@ -108,7 +107,7 @@ type Member struct {
 	State   string `json:"state"`
 	Version string `json:"version"`
 
-	Replication string `json:"replication,omitempty"` // which changes it lacks, or has more
+	Replication string `json:"replication,omitempty"` // how far it is behind or ahead
 }
 
 // Pod is a line of `kubectl get pods`.
@@ -120,7 +119,7 @@ type Pod struct {
 	Ready     bool   `json:"ready"`
 }
 
-// Service is a line of `kubectl get services`, with how many endpoints answer for it.
+// Service is a line of `kubectl get services`, with its number of ready endpoints.
 type Service struct {
 	Namespace string `json:"namespace"`
 	Name      string `json:"name"`

@@ -114,7 +114,7 @@ func newWatcher(t *testing.T, config *rest.Config) *Watcher {
 	return w
 }
 
-func TestLook(t *testing.T) {
+func TestPoll(t *testing.T) {
 	r, err := begin(t, newAPI())
 	if err != nil {
 		t.Fatal(err)
@@ -143,7 +143,7 @@ func TestLook(t *testing.T) {
 }
 
 // A user without all rights, and a member without Moot's own paths, show what they can.
-func TestPartOfIt(t *testing.T) {
+func TestPartialAccess(t *testing.T) {
 	api := newAPI()
 	delete(api.paths, statusPath)
 	for path, what := range map[string]string{conflictsPath: `get path "/moot/conflicts"`, "/api/v1/pods": `list resource "pods"`} {
@@ -350,7 +350,7 @@ func TestSilentMember(t *testing.T) {
 }
 
 // Only what a member lacked a second ago counts as lacking.
-func TestYoungChanges(t *testing.T) {
+func TestRecentChangesAreNotLag(t *testing.T) {
 	s := status{Vector: map[string]uint64{"a": 20, "b": 7, "c": 3}, Members: []member{{Ahead: 5}, {Ahead: 9}, {Ahead: 100}}}
 	s.discount(map[string]uint64{"a": 14, "b": 7, "d": 9})
 	if got := []uint64{s.Members[0].Ahead, s.Members[1].Ahead, s.Members[2].Ahead}; !slices.Equal(got, []uint64{0, 0, 91}) {
@@ -362,15 +362,15 @@ func TestYoungChanges(t *testing.T) {
 func TestLaterFaults(t *testing.T) {
 	var h history
 	var r dashboard.Record
-	look := func(at float64, n1 dashboard.State, movable int) {
+	snapshot := func(at float64, n1 dashboard.State, movable int) {
 		h.note(&r, at, []dashboard.Node{{Name: "n1", State: n1}}, movable)
 	}
-	look(1, dashboard.On, 9)
-	look(2, dashboard.Off, 5)
-	look(3, dashboard.On, 6)
-	look(4+longestRecovery, dashboard.On, 6)
-	look(5+longestRecovery, dashboard.Off, 2)
-	look(9+longestRecovery, dashboard.Off, 6)
+	snapshot(1, dashboard.On, 9)
+	snapshot(2, dashboard.Off, 5)
+	snapshot(3, dashboard.On, 6)
+	snapshot(4+longestRecovery, dashboard.On, 6)
+	snapshot(5+longestRecovery, dashboard.Off, 2)
+	snapshot(9+longestRecovery, dashboard.Off, 6)
 	last := r.Events[len(r.Events)-1]
 	if len(r.Events) != 3 || len(r.Events[0].Recoveries) != 0 || len(last.Recoveries) != 1 || last.Recoveries[0].Seconds != 4 {
 		t.Errorf("events are %+v", r.Events)

@@ -1,12 +1,12 @@
-// Package cluster fills a dashboard's page from the API of a running cluster, with the
-// rights of its user. It only reads.
+// Package cluster fills a dashboard page from the API of a running cluster, with the user's
+// permissions. It only reads.
 //
-// Data flow: once a second [Watcher.Run] asks one member for its status and for what merges
-// did not keep, and for pods and Services as tables, as kubectl does. It makes a moment of
-// the answers, compares it with the one before, and writes down what has happened.
+// Data flow: once a second [Watcher.Run] polls one member for its status and merge conflicts, and
+// for pods and Services as tables, as kubectl does. It turns the answers into a moment, compares
+// that with the previous one, and records the differences as events.
 //
-// What the user may not read is left out, and so is what an older member does not tell; the
-// page says so. While no member answers, the page says that and goes on later.
+// The page omits, with a note, what the user may not read or an older member does not serve. While
+// no member answers, the page says so and keeps trying.
 //
-// Goroutines: one for each question of a look; they end with it.
+// Each poll uses one goroutine per request, and waits for them.
 package cluster

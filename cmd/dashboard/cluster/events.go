@@ -13,17 +13,17 @@ const (
 	apiAnswers   = "the API answers"
 )
 
-// longestRecovery is the time after which a fault's pods are no longer waited for: they may
-// have been deleted meanwhile.
+// longestRecovery limits how long the history waits for the pods after a fault. They may have been
+// deleted meanwhile.
 const longestRecovery = 15 * 60.0 // seconds
 
-// history compares each moment with the one before, and writes down what has happened.
+// history compares each moment with the previous one, and records events.
 type history struct {
 	before  []dashboard.Node // of the last moment in which the API answered
-	leader  string           // the last there was
-	movable int              // pods that were ready and can run elsewhere, before the open fault
-	open    float64          // when the fault began from which pods have not recovered; 0: none
-	silent  float64          // since when the API does not answer; 0: it does
+	leader  string           // the last known leader
+	movable int              // ready, movable pods before the open fault
+	open    float64          // start of the fault from which pods have not recovered, or 0
+	silent  float64          // when the API stopped answering, or 0
 }
 
 // note adds to r what has happened between the last moment and this one.
@@ -68,8 +68,7 @@ func (h *history) note(r *dashboard.Record, at float64, nodes []dashboard.Node, 
 	h.before = nodes
 }
 
-// notePods measures until as many pods are ready as before the first of the faults that
-// are under way.
+// notePods measures the time until as many pods are ready as before the first open fault.
 func (h *history) notePods(r *dashboard.Record, at float64, movable int, fault bool) {
 	if fault && h.open == 0 && movable < h.movable {
 		h.open = at
@@ -83,16 +82,16 @@ func (h *history) notePods(r *dashboard.Record, at float64, movable int, fault b
 	}
 }
 
-// lose notes that nobody answers any more.
-func (h *history) lose(r *dashboard.Record, at float64) {
+// noteOutage records that the API has stopped answering.
+func (h *history) noteOutage(r *dashboard.Record, at float64) {
 	if h.silent == 0 {
 		h.silent = at
 		r.Events = append(r.Events, dashboard.Event{At: at, Kind: dashboard.Fault, Text: "no API server answers this page"})
 	}
 }
 
-// addRecovery adds a recovery to the fault of a time. Looks are a second apart, so the
-// duration is told in seconds.
+// addRecovery adds a recovery to the fault at the given time. Polls are a second apart, so it
+// rounds to whole seconds.
 func addRecovery(r *dashboard.Record, fault float64, what string, seconds float64) {
 	for i := range r.Events {
 		if e := &r.Events[i]; e.At == fault && e.Kind == dashboard.Fault {

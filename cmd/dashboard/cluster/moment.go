@@ -15,11 +15,11 @@ import (
 	"github.com/mootkube/moot/cmd/dashboard"
 )
 
-// mostRows is how many objects of a kind a page lists. Those that need attention come first.
-const mostRows = 2000
+// maxRows limits the objects of a kind that a page lists. Those that need attention come first.
+const maxRows = 2000
 
-// moment is the cluster as the look has it.
-func (l *look) moment(at float64) dashboard.Moment {
+// moment converts the snapshot to a moment.
+func (l *snapshot) moment(at float64) dashboard.Moment {
 	m := dashboard.Moment{At: at, Nodes: l.members()}
 	ready := map[string]int{}
 	for _, p := range l.pods {
@@ -30,14 +30,14 @@ func (l *look) moment(at float64) dashboard.Moment {
 	for i := range m.Nodes {
 		n := &m.Nodes[i]
 		n.PodsUnknown = !l.allPods
-		if n.State != dashboard.Off { // what a dead node last said of its pods is of before
+		if n.State != dashboard.Off { // the pod statuses of a dead node are outdated
 			n.Pods = ready[n.Name]
 		}
 	}
 	return m
 }
 
-func (l *look) members() (nodes []dashboard.Node) {
+func (l *snapshot) members() (nodes []dashboard.Node) {
 	if l.status == nil {
 		for i := range l.nodes {
 			n := dashboard.Node{Name: l.nodes[i].Name, State: dashboard.Off, Side: 1}
@@ -48,7 +48,7 @@ func (l *look) members() (nodes []dashboard.Node) {
 		}
 		return nodes
 	}
-	var own uint64 // what the member asked lacks
+	var own uint64 // changes that the polled member lacks
 	for _, m := range l.status.Members {
 		own = max(own, m.Behind)
 	}
@@ -77,7 +77,7 @@ func isReady(n *corev1.Node) bool {
 	})
 }
 
-// stateOf translates what a member says of another.
+// stateOf converts a membership state.
 func stateOf(state string) dashboard.State {
 	switch state {
 	case "alive":
@@ -91,7 +91,7 @@ func stateOf(state string) dashboard.State {
 }
 
 // objects are the page's tables.
-func (l *look) objects() *dashboard.Objects {
+func (l *snapshot) objects() *dashboard.Objects {
 	o := &dashboard.Objects{Members: rows(l.nodes, memberOf), Omitted: slices.Clone(l.omitted)}
 	if l.status != nil {
 		o.Members = rows(l.status.Members, func(m *member) dashboard.Member {
@@ -115,13 +115,13 @@ func (l *look) objects() *dashboard.Objects {
 		}
 	})
 	slices.Reverse(o.Conflicts) // the newest first
-	o.Pods = most(o, "pods", o.Pods)
-	o.Services = most(o, "Services", o.Services)
-	o.Conflicts = most(o, "conflicts", o.Conflicts)
+	o.Pods = truncate(o, "pods", o.Pods)
+	o.Services = truncate(o, "Services", o.Services)
+	o.Conflicts = truncate(o, "conflicts", o.Conflicts)
 	return o
 }
 
-// rows keeps nil, which says that a list could not be read.
+// rows converts a list. It keeps nil, which means that the list could not be read.
 func rows[From, To any](list []From, row func(*From) To) []To {
 	if list == nil {
 		return nil
@@ -141,10 +141,10 @@ func rank(p dashboard.Pod) int {
 	return 0
 }
 
-func most[T any](o *dashboard.Objects, what string, rows []T) []T {
-	if len(rows) > mostRows {
-		o.Omitted = append(o.Omitted, fmt.Sprintf("%d more %s: kubectl lists all", len(rows)-mostRows, what))
-		return rows[:mostRows]
+func truncate[T any](o *dashboard.Objects, what string, rows []T) []T {
+	if len(rows) > maxRows {
+		o.Omitted = append(o.Omitted, fmt.Sprintf("%d more %s: kubectl lists all", len(rows)-maxRows, what))
+		return rows[:maxRows]
 	}
 	return rows
 }

@@ -20,25 +20,25 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// Where a member tells of Moot itself; see node/api_paths.go.
+// Moot's own API paths; see node/api_paths.go.
 const (
 	statusPath    = "/moot/status"
 	conflictsPath = "/moot/conflicts"
 )
 
 const (
-	// aliveWithin bounds the first wait for a member's status, which is short: after it,
-	// the member counts as dead, and another one is asked.
+	// aliveWithin is the short timeout of the first status request. After it, another member is
+	// tried.
 	aliveWithin = 3 * time.Second
-	// answerWithin bounds the wait for any other answer.
+	// answerWithin is the timeout of all other requests.
 	answerWithin = 15 * time.Second
 )
 
-// status is what is shown of a member's status.
+// status is the part of a member's status that the page shows.
 type status struct {
 	Leader  string            `json:"leader"`
 	Members []member          `json:"members"`
-	Vector  map[string]uint64 `json:"vector"` // how many changes of each origin it has
+	Vector  map[string]uint64 `json:"vector"` // version vector: number of changes by origin
 }
 
 type member struct {
@@ -48,12 +48,12 @@ type member struct {
 	State   string         `json:"state"`
 	Version string         `json:"version"`
 	Self    bool           `json:"self"`
-	Behind  uint64         `json:"behind"` // changes that it has and the member asked has not
+	Behind  uint64         `json:"behind"` // changes that it has and the polled member lacks
 	Ahead   uint64         `json:"ahead"`  // the opposite
 	Differs bool           `json:"differs"`
 }
 
-// conflict is what a merge did not keep.
+// conflict is a value that lost in a merge.
 type conflict struct {
 	Key    string          `json:"key"`
 	Path   string          `json:"path"`
@@ -62,14 +62,14 @@ type conflict struct {
 	LostAt time.Time       `json:"lostAt"`
 }
 
-// look is what the API answered at one time. Lists that could not be read are nil.
-type look struct {
-	status    *status       // nil when the member does not tell it
+// snapshot is the result of one poll. Lists that could not be read are nil.
+type snapshot struct {
+	status    *status       // nil if the member does not serve it
 	nodes     []corev1.Node // instead of the status
 	pods      []pod
-	allPods   bool // not only those of one namespace
+	allPods   bool // false if only one namespace was readable
 	services  []service
-	endpoints map[string]int // that are ready, by namespace/name of the Service
+	endpoints map[string]int // ready endpoints, by namespace/name of the Service
 	conflicts []conflict
 	omitted   []string // what could not be read, and why
 }
@@ -77,7 +77,7 @@ type look struct {
 type pod struct {
 	namespace, name, node, status string
 	ready                         bool
-	stays                         bool // with its node: of a DaemonSet, or static
+	stays                         bool // bound to its node: a DaemonSet or static pod
 }
 
 type service struct {
@@ -87,12 +87,12 @@ type service struct {
 // reader asks the API.
 type reader struct {
 	client    *rest.RESTClient
-	namespace string // to be listed by a user who may not list all
+	namespace string // fallback for a user who may not list all namespaces
 }
 
 func newReader(config *rest.Config, namespace string) (*reader, error) {
 	config = rest.CopyConfig(config)
-	config.QPS = -1 // it asks a few questions a second
+	config.QPS = -1 // it sends only a few requests a second
 	config.NegotiatedSerializer = scheme.Codecs.WithoutConversion()
 	client, err := rest.UnversionedRESTClientFor(config)
 	if err != nil {
@@ -101,10 +101,10 @@ func newReader(config *rest.Config, namespace string) (*reader, error) {
 	return &reader{client: client, namespace: namespace}, nil
 }
 
-// read looks at the cluster. When the server is silent it tries once more, over new
-// connections: they may lead to another member. It fails when a question gets no answer at
-// all, or when this user may see nothing; what else is missing is in look.omitted.
-func (r *reader) read(ctx context.Context) (*look, error) {
+// read polls the cluster. If the server does not answer, it retries once on new connections, which
+// may reach another member. It fails if a request gets no answer at all, or if the user may read
+// nothing. Other failures are listed in snapshot.omitted.
+func (r *reader) read(ctx context.Context) (*snapshot, error) {
 	l, err := r.readOnce(ctx, aliveWithin)
 	if err == nil || isAnswer(err) || ctx.Err() != nil {
 		return l, err
@@ -113,14 +113,14 @@ func (r *reader) read(ctx context.Context) (*look, error) {
 	return r.readOnce(ctx, answerWithin)
 }
 
-type question struct {
+type query struct {
 	what string
-	ask  func(context.Context, *look) error // each writes fields of its own
+	ask  func(context.Context, *snapshot) error // each query writes different fields
 }
 
-func (r *reader) readOnce(ctx context.Context, aliveWithin time.Duration) (*look, error) {
-	l := &look{}
-	questions := []question{
+func (r *reader) readOnce(ctx context.Context, aliveWithin time.Duration) (*snapshot, error) {
+	l := &snapshot{}
+	queries := []query{
 		{"Leader and replication", r.readStatus}, {"Conflicts", r.readConflicts},
 		{"Pods", r.readPods}, {"Services", r.readServices}, {"Endpoints of Services", r.readEndpoints},
 	}
@@ -131,23 +131,22 @@ func (r *reader) readOnce(ctx context.Context, aliveWithin time.Duration) (*look
 		if !isAnswer(statusErr) {
 			return nil, statusErr
 		}
-		questions = append(questions, question{"Nodes", r.readNodes})
+		queries = append(queries, query{"Nodes", r.readNodes})
 	}
 	ctx, cancel = context.WithTimeout(ctx, answerWithin)
 	defer cancel()
-	errs := make([]error, len(questions))
+	errs := make([]error, len(queries))
 	errs[0] = statusErr
 	var group sync.WaitGroup
-	for i, q := range questions[1:] {
+	for i, q := range queries[1:] {
 		group.Go(func() { errs[i+1] = q.ask(ctx, l) })
 	}
 	group.Wait()
-	return l, l.omit(questions, errs)
+	return l, l.omit(queries, errs)
 }
 
-// omit writes down what is missing. It returns an error when that is everything, or when a
-// question got no answer.
-func (l *look) omit(questions []question, errs []error) error {
+// omit records the failed queries. It returns an error if all failed, or if one got no answer.
+func (l *snapshot) omit(queries []query, errs []error) error {
 	var refused error
 	answered := false
 	for i, err := range errs {
@@ -162,7 +161,7 @@ func (l *look) omit(questions []question, errs []error) error {
 		default:
 			return err
 		}
-		l.omitted = append(l.omitted, questions[i].what+": "+explain(err))
+		l.omitted = append(l.omitted, queries[i].what+": "+explain(err))
 	}
 	if !answered {
 		return refused
@@ -172,13 +171,13 @@ func (l *look) omit(questions []question, errs []error) error {
 }
 
 var (
-	// errMalformed: the answer is not what a member of a cluster says.
+	// errMalformed means that a response cannot be decoded.
 	errMalformed = errors.New("the answer is not that of a Kubernetes API")
-	// errOneNamespace: a list is not of all namespaces.
+	// errOneNamespace means that a list covers only one namespace.
 	errOneNamespace = errors.New("only those of one namespace are shown")
 )
 
-// isAnswer tells an API that refuses or lacks one thing from one that does not answer.
+// isAnswer reports whether err came in a response, as opposed to a server that does not answer.
 func isAnswer(err error) bool {
 	var status apierrors.APIStatus
 	return errors.As(err, &status) || errors.Is(err, errMalformed)
@@ -201,7 +200,7 @@ func (r *reader) get(ctx context.Context, path, accept string, into any) error {
 		request.Param("resourceVersion", "0") // from the server's memory, which costs little
 	}
 	result := request.SetHeader("Accept", accept+"application/json").Do(ctx)
-	if err := result.Error(); err != nil { // with the server's words, which Raw leaves out
+	if err := result.Error(); err != nil { // includes the server's message, which Raw omits
 		return err
 	}
 	text, err := result.Raw()
@@ -214,15 +213,15 @@ func (r *reader) get(ctx context.Context, path, accept string, into any) error {
 	return nil
 }
 
-// list gets the objects of a resource: of all namespaces, or of one when this user may not
-// see the others. Then its error is an errOneNamespace.
+// list gets a resource's objects in all namespaces. If that is forbidden, it gets those of one
+// namespace and returns errOneNamespace with them.
 func (r *reader) list(ctx context.Context, group, resource, accept string, into any) error {
 	err := r.get(ctx, group+"/"+resource, accept, into)
 	if !apierrors.IsForbidden(err) || r.namespace == "" {
 		return err
 	}
 	if r.get(ctx, group+"/namespaces/"+r.namespace+"/"+resource, accept, into) != nil {
-		return err // that of all namespaces says more
+		return err // the first error is more informative
 	}
 	return fmt.Errorf("%w, %s: %w", errOneNamespace, r.namespace, err)
 }
@@ -263,7 +262,7 @@ func (r *reader) table(ctx context.Context, resource string) ([]row, error) {
 	return found, listErr
 }
 
-func (r *reader) readStatus(ctx context.Context, l *look) error {
+func (r *reader) readStatus(ctx context.Context, l *snapshot) error {
 	var s status
 	if err := r.get(ctx, statusPath, "", &s); err != nil {
 		return err
@@ -272,18 +271,18 @@ func (r *reader) readStatus(ctx context.Context, l *look) error {
 	return nil
 }
 
-func (r *reader) readConflicts(ctx context.Context, l *look) error {
+func (r *reader) readConflicts(ctx context.Context, l *snapshot) error {
 	return r.get(ctx, conflictsPath, "", &l.conflicts)
 }
 
-func (r *reader) readNodes(ctx context.Context, l *look) error {
+func (r *reader) readNodes(ctx context.Context, l *snapshot) error {
 	var list corev1.NodeList
 	err := r.get(ctx, "/api/v1/nodes", "", &list)
 	l.nodes = list.Items
 	return err
 }
 
-func (r *reader) readPods(ctx context.Context, l *look) error {
+func (r *reader) readPods(ctx context.Context, l *snapshot) error {
 	found, err := r.table(ctx, "pods")
 	l.pods, l.allPods = rows(found, podOf), err == nil
 	return err
@@ -299,7 +298,7 @@ func podOf(r *row) pod {
 	return p
 }
 
-func (r *reader) readServices(ctx context.Context, l *look) error {
+func (r *reader) readServices(ctx context.Context, l *snapshot) error {
 	found, err := r.table(ctx, "services")
 	l.services = rows(found, serviceOf)
 	return err
@@ -313,9 +312,9 @@ func serviceOf(r *row) service {
 	return s
 }
 
-// readEndpoints counts those that are ready, each once: it may be in several slices, and has
-// an address of each family.
-func (r *reader) readEndpoints(ctx context.Context, l *look) error {
+// readEndpoints counts the ready endpoints. It counts each once, although it may be in several
+// slices, one per IP family.
+func (r *reader) readEndpoints(ctx context.Context, l *snapshot) error {
 	var list discoveryv1.EndpointSliceList
 	err := r.list(ctx, "/apis/discovery.k8s.io/v1", "endpointslices", "", &list)
 	if err != nil && !errors.Is(err, errOneNamespace) {

@@ -16,27 +16,27 @@ import (
 )
 
 const (
-	// lookEvery is the time between two looks. Looks take at most a tenth of the time: a
-	// large cluster is asked less often.
-	lookEvery   = time.Second
-	looksShare  = 10
+	// pollEvery is the time between two polls. Polling takes at most a tenth of the time, so a
+	// large cluster is polled less often.
+	pollEvery   = time.Second
+	pollShare   = 10
 	longestWait = time.Minute
 )
 
-// Watcher looks at a cluster again and again.
+// Watcher polls a cluster.
 type Watcher struct {
-	// Learn, when it is set before Run, is told the addresses of all members' APIs.
+	// Learn, if set before Run, is called with the API addresses of all members.
 	Learn func([]netip.AddrPort)
 
 	reader  *reader
 	server  string
 	began   time.Time
 	history history
-	last    *look
+	last    *snapshot
 }
 
-// New returns a watcher that asks the API server of a client's configuration. A user who may
-// not list the objects of all namespaces sees those of the given one.
+// New returns a watcher for the API server in config. A user who may not list all namespaces sees
+// only the given one.
 func New(config *rest.Config, namespace string) (*Watcher, error) {
 	reader, err := newReader(config, namespace)
 	if err != nil {
@@ -45,7 +45,7 @@ func New(config *rest.Config, namespace string) (*Watcher, error) {
 	return &Watcher{reader: reader, server: config.Host, began: time.Now()}, nil
 }
 
-// Begin looks for the first time. Its error says what to do when the API does not answer.
+// Begin polls for the first time. If the API does not answer, the error includes advice.
 func (w *Watcher) Begin(ctx context.Context, title string) (dashboard.Record, error) {
 	r := dashboard.Record{Title: title, Began: w.began}
 	l, err := w.reader.read(ctx)
@@ -69,8 +69,8 @@ func advise(err error) string {
 	return "; is a node running there? Name another kubeconfig with --kubeconfig"
 }
 
-// Switch has the watcher ask by another configuration from now on, provided that a member
-// answers it. It must not be called while Run runs.
+// Switch makes the watcher use another configuration, if a member answers there. It must not be
+// called while Run runs.
 func (w *Watcher) Switch(ctx context.Context, config *rest.Config) error {
 	next, err := newReader(config, w.reader.namespace)
 	if err != nil {
@@ -83,9 +83,9 @@ func (w *Watcher) Switch(ctx context.Context, config *rest.Config) error {
 	return nil
 }
 
-// Run adds what it sees to the page until ctx ends.
+// Run polls and updates the page until ctx ends.
 func (w *Watcher) Run(ctx context.Context, page *dashboard.Page) {
-	timer := time.NewTimer(lookEvery)
+	timer := time.NewTimer(pollEvery)
 	defer timer.Stop()
 	for {
 		select {
@@ -98,13 +98,13 @@ func (w *Watcher) Run(ctx context.Context, page *dashboard.Page) {
 		if ctx.Err() != nil {
 			return
 		}
-		pause := lookEvery
+		pause := pollEvery
 		if took := time.Since(began); err == nil {
-			pause = min(longestWait, max(lookEvery-took, took*(looksShare-1)))
+			pause = min(longestWait, max(pollEvery-took, took*(pollShare-1)))
 		}
 		page.Update(func(r *dashboard.Record) {
 			if err != nil {
-				w.lose(r, err)
+				w.noteOutage(r, err)
 			} else {
 				w.add(r, l)
 			}
@@ -115,7 +115,7 @@ func (w *Watcher) Run(ctx context.Context, page *dashboard.Page) {
 
 func (w *Watcher) seconds() float64 { return time.Since(w.began).Seconds() }
 
-func (w *Watcher) add(r *dashboard.Record, l *look) {
+func (w *Watcher) add(r *dashboard.Record, l *snapshot) {
 	if l.status != nil && w.last != nil && w.last.status != nil {
 		l.status.discount(w.last.status.Vector)
 	}
@@ -132,8 +132,8 @@ func (w *Watcher) add(r *dashboard.Record, l *look) {
 	r.Problem = ""
 }
 
-// discount leaves changes out of what members lack that are younger than the look before:
-// those are on their way.
+// discount subtracts the changes since the previous poll from each member's lag, because they are
+// still in transit.
 func (s *status) discount(before map[string]uint64) {
 	var young uint64
 	for origin, count := range s.Vector {
@@ -156,7 +156,7 @@ func (s *status) servers() (servers []netip.AddrPort) {
 }
 
 // movable counts ready pods that can run elsewhere when their node dies.
-func (l *look) movable(nodes []dashboard.Node) (count int) {
+func (l *snapshot) movable(nodes []dashboard.Node) (count int) {
 	off := map[string]bool{}
 	for _, n := range nodes {
 		off[n.Name] = n.State == dashboard.Off
@@ -169,10 +169,10 @@ func (l *look) movable(nodes []dashboard.Node) (count int) {
 	return count
 }
 
-// lose says that nobody can be asked, and shows the nodes as unknown.
-func (w *Watcher) lose(r *dashboard.Record, err error) {
+// noteOutage shows that no member answers, and marks all nodes as unknown.
+func (w *Watcher) noteOutage(r *dashboard.Record, err error) {
 	at := w.seconds()
-	w.history.lose(r, at)
+	w.history.noteOutage(r, at)
 	m := dashboard.Moment{At: at}
 	for _, n := range w.last.members() {
 		m.Nodes = append(m.Nodes, dashboard.Node{Name: n.Name, State: dashboard.Unknown, PodsUnknown: true})
