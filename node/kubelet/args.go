@@ -19,8 +19,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// ownedArgs are the settings that tie the kubelet to the rest of the daemon,
-// under both the flag's and the field's name, with where to set them instead.
+// ownedArgs lists the settings that the daemon manages, by flag name and by field name, with a hint
+// for the user.
 func ownedArgs() map[string]string {
 	owned := map[string]string{
 		"hostname-override":          "use --node-name",
@@ -51,9 +51,8 @@ func ownedArgs() map[string]string {
 	return owned
 }
 
-// applyArgs lays the user's arguments over s. Flags are parsed by the kubelet's
-// own flag set; a name that is no flag is taken for a field of
-// KubeletConfiguration, with a YAML value.
+// applyArgs applies the user's arguments to s. The kubelet's flag set parses the flags. Any other
+// name is a field of KubeletConfiguration with a YAML value.
 func applyArgs(s *options.KubeletServer, args []string) error {
 	if len(args) == 0 {
 		return nil
@@ -149,8 +148,8 @@ func setField(tree map[string]any, path, value string) error {
 	return nil
 }
 
-// mergeFields lays fields over cfg: through the versioned form, decoded strictly
-// so that a misspelt nested field is an error.
+// mergeFields applies fields to cfg. It decodes them strictly into the versioned type, so that a
+// misspelt nested field is an error.
 func mergeFields(cfg *kubeletconfig.KubeletConfiguration, fields map[string]any) error {
 	if len(fields) == 0 {
 		return nil

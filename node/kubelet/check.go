@@ -13,8 +13,8 @@ import (
 	"k8s.io/kubernetes/pkg/kubelet/stats/pidlimit"
 )
 
-// CheckArgs says what is wrong with the user's arguments and the cgroup root. It
-// needs no keys and no running node.
+// CheckArgs validates the user's arguments and the cgroup root. It needs no keys and no running
+// node.
 func (c Config) CheckArgs() error {
 	_, err := newServer(&c)
 	if c.CgroupRoot != "" {
@@ -23,15 +23,15 @@ func (c Config) CheckArgs() error {
 	return err
 }
 
-// checkLate looks at what upstream's validation leaves out and its kubelet ends
-// over once it runs.
+// checkLate validates settings that upstream's validation skips, but that make the running kubelet
+// exit.
 func checkLate(s *options.KubeletServer) error {
 	_, qos := cm.ParseQOSReserved(s.QOSReserved)
 	_, thresholds := eviction.ParseThresholdConfig(nil, s.EvictionHard, s.EvictionSoft, s.EvictionSoftGracePeriod, s.EvictionMinimumReclaim)
 	_, ciphers := cliflag.TLSCipherSuites(s.TLSCipherSuites)
 	_, version := cliflag.TLSVersion(s.TLSMinVersion)
 	_, curves := cliflag.TLSCurvePreferences(s.TLSCurvePreferences)
-	cpus := s.ReservedSystemCPUs != "" // they replace the quantities of CPU, which are then not read
+	cpus := s.ReservedSystemCPUs != "" // a CPU list overrides the CPU quantities
 	return errors.Join(checkReserved("kube-reserved", s.KubeReserved, cpus), checkReserved("system-reserved", s.SystemReserved, cpus),
 		qos, thresholds, ciphers, version, curves)
 }

@@ -15,19 +15,19 @@ import (
 	"k8s.io/kubernetes/cmd/kubelet/app/options"
 )
 
-// heartbeatTimeout is upstream's, which follows from its less frequent statuses.
+// heartbeatTimeout is upstream's default, which it derives from its longer status interval.
 const heartbeatTimeout = 10 * time.Second
 
 var errSevered = errors.New("kubelet is stopped")
 
-// severable is a round tripper that can be cut for good.
+// severable is a round tripper that can be disabled for good.
 type severable struct {
-	next http.RoundTripper
-	cut  *atomic.Bool
+	next    http.RoundTripper
+	severed *atomic.Bool
 }
 
 func (s severable) RoundTrip(req *http.Request) (*http.Response, error) {
-	if s.cut.Load() {
+	if s.severed.Load() {
 		if req.Body != nil {
 			_ = req.Body.Close()
 		}
@@ -38,8 +38,7 @@ func (s severable) RoundTrip(req *http.Request) (*http.Response, error) {
 
 func (s severable) WrappedRoundTripper() http.RoundTripper { return s.next }
 
-// clients are the three API clients upstream gives a kubelet, over one
-// transport that sever cuts.
+// clients are the kubelet's three API clients. sever disables all of them.
 type clients struct {
 	kube, heartbeat clientset.Interface
 	events          corev1.EventsGetter
@@ -47,8 +46,8 @@ type clients struct {
 	sever           func()
 }
 
-// newClients builds the clients as upstream's own entry point does: events and
-// heartbeats have limits of their own, so that neither waits behind the other.
+// newClients builds the clients as upstream's entry point does. Events and heartbeats have separate
+// rate limits, so that neither delays the other.
 func newClients(s *options.KubeletServer) (*clients, error) {
 	base, err := clientcmd.BuildConfigFromFlags("", s.KubeConfig)
 	if err != nil {
@@ -58,10 +57,10 @@ func newClients(s *options.KubeletServer) (*clients, error) {
 	base.AcceptContentTypes = s.ContentType + ",application/json"
 	base.QPS = float32(s.KubeAPIQPS)
 	base.Burst = int(s.KubeAPIBurst)
-	cut := new(atomic.Bool)
-	base.Wrap(func(next http.RoundTripper) http.RoundTripper { return severable{next: next, cut: cut} })
+	severed := new(atomic.Bool)
+	base.Wrap(func(next http.RoundTripper) http.RoundTripper { return severable{next: next, severed: severed} })
 
-	out := &clients{sever: func() { cut.Store(true) }}
+	out := &clients{sever: func() { severed.Store(true) }}
 	if out.kube, err = clientset.NewForConfig(base); err != nil {
 		return nil, fmt.Errorf("build kubelet client: %w", err)
 	}

@@ -2,18 +2,18 @@ package kubelet
 
 import "errors"
 
-// CloudProvider says who knows the machine that a node is. It is a flag's value.
+// CloudProvider says who supplies a node's machine information. It implements a flag value.
 type CloudProvider string
 
 // The cloud providers.
 const (
 	NoCloud CloudProvider = "none" // the node itself
-	// ExternalCloud is a cloud controller manager in the cluster. The Node has a taint until
-	// that has given it its provider ID, zone and addresses.
+	// ExternalCloud is a cloud controller manager in the cluster. The Node is tainted until that
+	// manager has set its provider ID, zone and addresses.
 	ExternalCloud CloudProvider = "external"
 )
 
-// String is the cloud provider as it is written.
+// String returns the flag's value.
 func (p *CloudProvider) String() string { return string(*p) }
 
 // Type names the values of the flag.

@@ -22,7 +22,7 @@ func TestCloudProvider(t *testing.T) {
 	}
 }
 
-// TestCloudProviderAsKubeletArg: so it was asked for before there was a flag.
+// TestCloudProviderAsKubeletArg checks that --kubelet-arg can also set the cloud provider.
 func TestCloudProviderAsKubeletArg(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.ExtraArgs = []string{"cloud-provider=external"}

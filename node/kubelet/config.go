@@ -11,7 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
-// Config is what a kubelet is told. Start from [DefaultConfig].
+// Config configures a kubelet. Start from [DefaultConfig].
 type Config struct {
 	NodeName   string            // name of the Node object
 	NodeIPs    []netip.Addr      // the Node's internal addresses: one, or one per family
@@ -21,18 +21,19 @@ type Config struct {
 
 	RootDir    string // kubelet's own directory; CSI drivers expect the default
 	PodLogsDir string // log files of containers; log agents expect the default
-	GuardFile  string // where starts are marked, see [Guard]; empty for no guard
+	GuardFile  string // state file of the [CrashLoopLimiter]; empty disables it
 
 	Listen netip.AddrPort // where the kubelet API listens
 
 	RuntimeSocket string                         // containerd's socket, a path
 	Kubeconfig    string                         // how the kubelet reaches the API server, with its client certificate
-	ClientCA      string                         // who may have signed the certificates of callers of the kubelet API
-	Refuses       func([]*x509.Certificate) bool // callers with valid certificates; nil: none
+	ClientCA      string                         // CA for client certificates of the kubelet API
+	Refuses       func([]*x509.Certificate) bool // if set, rejects some valid client certificates
 	ServingCert   string                         // certificate of the kubelet API
 	ServingKey    string
 
-	// Admit, if set, is asked before each sandbox and container. ProxyDir holds the socket for that.
+	// Admit, if set, is called before each sandbox and container is created. ProxyDir holds the
+	// socket of the proxy that calls it.
 	Admit    Admit
 	ProxyDir string
 
@@ -40,7 +41,7 @@ type Config struct {
 	ClusterDomain string
 	ResolvConf    string // resolver configuration of pods that use the host's
 
-	CgroupRoot   string // cgroup that "kubepods" is made under; "" and "/" mean the root
+	CgroupRoot   string // parent cgroup of "kubepods"; "" and "/" mean the root
 	CgroupDriver string // "cgroupfs" or "systemd"; the runtime's own answer wins
 
 	MaxPods int
@@ -67,8 +68,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate says what is wrong with the settings, all of it at once. It looks at
-// nothing outside the configuration; see [Preflight] for the host.
+// Validate returns all errors in the settings. [Preflight] checks the host.
 func (c *Config) Validate() error {
 	var errs []error
 	add := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }

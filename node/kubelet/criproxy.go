@@ -25,11 +25,11 @@ import (
 	kubetypes "k8s.io/kubernetes/pkg/kubelet/types"
 )
 
-// Admit blocks until a sandbox or container of a pod may be created, or says why it may not.
+// Admit blocks until a pod's sandbox or container may be created, or returns why it may not.
 type Admit func(ctx context.Context, namespace, name, uid string) error
 
-// criProxy stands between the kubelet and any container runtime, to call [Admit]. Upstream's
-// kubelet has no hook that covers restarts of containers.
+// criProxy sits between the kubelet and the container runtime, and calls [Admit]. Upstream's
+// kubelet has no hook that covers container restarts.
 type criProxy struct {
 	admit   Admit
 	runtime *grpc.ClientConn
@@ -40,7 +40,7 @@ func (c *Config) criSocket() string {
 	switch {
 	case c.Admit == nil:
 		return c.RuntimeSocket
-	case strings.HasSuffix(c.RuntimeSocket, cadvisor.CrioSocketSuffix): // the kubelet knows CRI-O by its path
+	case strings.HasSuffix(c.RuntimeSocket, cadvisor.CrioSocketSuffix): // the kubelet detects CRI-O by this path
 		return filepath.Join(c.ProxyDir, cadvisor.CrioSocketSuffix)
 	}
 	return filepath.Join(c.ProxyDir, "cri.sock")
@@ -73,8 +73,8 @@ func startCRIProxy(c *Config) (stop func(), err error) {
 	}, nil
 }
 
-// forward passes on one call. Each call of CRI has one request. An empty message carries any
-// other, as fields that it does not know.
+// forward forwards one call. Every CRI call has exactly one request. Messages that the proxy does
+// not inspect pass through as the unknown fields of an empty message.
 func (p criProxy) forward(_ any, caller grpc.ServerStream) error {
 	method, _ := grpc.MethodFromServerStream(caller)
 	var request proto.Message = &emptypb.Empty{}

@@ -83,7 +83,7 @@ func TestCRIProxyAsksFirst(t *testing.T) {
 	}
 }
 
-func TestCRIProxyPassesTheRestOn(t *testing.T) {
+func TestCRIProxyForwardsOtherCalls(t *testing.T) {
 	client := proxied(t)
 	if r, err := client.Version(t.Context(), &cri.VersionRequest{Version: "v1"}); r.GetVersion() != "v1" {
 		t.Errorf("a call: %v, %v", r, err)

@@ -13,19 +13,19 @@ import (
 	"k8s.io/kubernetes/pkg/volume/csi/nodeinfomanager"
 )
 
-// csiNode is where upstream keeps, once for a process, whose CSINode is written.
-// The attach controller of a term, which upstream has in another process, sets
-// it to that of no node: then no CSI driver can register here, and a kubelet
-// that is about to start ends the process. No lock guards it, as upstream's writes
-// know of none; all values have one type, so none is seen half written.
+// csiNode is upstream's process-wide manager of the CSINode object. The leader's attach controller,
+// which upstream runs in another process, overwrites it with a manager for no node. Then no CSI
+// driver can register here, and a starting kubelet exits the process. Upstream writes it without a
+// lock, so this package cannot lock it either. All values have the same type, so a reader never
+// sees a torn value.
 //
 //go:linkname csiNode k8s.io/kubernetes/pkg/volume/csi.nim
 var csiNode nodeinfomanager.Interface
 
-// csiNodePeriod is how often it is looked at. Who finds it wrong tries again.
+// csiNodePeriod is how often csiNode is repaired. Callers that saw the wrong value retry.
 const csiNodePeriod = time.Second
 
-// csiHost is all that the CSI plugin asks of the host that it writes for.
+// csiHost implements the part of VolumeHost that the CSI plugin needs to write the CSINode.
 type csiHost struct {
 	volume.VolumeHost
 	name   types.NodeName
@@ -35,7 +35,7 @@ type csiHost struct {
 func (h csiHost) GetNodeName() types.NodeName        { return h.name }
 func (h csiHost) GetKubeClient() clientset.Interface { return h.client }
 
-// keepCSINode keeps csiNode this node's until ctx ends.
+// keepCSINode resets csiNode to this node's manager until ctx ends.
 func keepCSINode(ctx context.Context, node string, client clientset.Interface) error {
 	for _, plugin := range csi.ProbeVolumePlugins() {
 		if err := plugin.Init(csiHost{name: types.NodeName(node), client: client}); err != nil {
@@ -46,8 +46,9 @@ func keepCSINode(ctx context.Context, node string, client clientset.Interface) e
 	ticker := time.NewTicker(csiNodePeriod)
 	defer ticker.Stop()
 	for knowsNode := false; ; {
-		// It learns the Node's UID only by this call, which upstream makes on the kubelet's own.
-		// Without it, it takes the CSINode for another node's and deletes it.
+		// The manager learns the Node's UID only from this call, which upstream makes on the
+		// kubelet's manager. Without the UID it would take the CSINode for another node's and
+		// delete it.
 		knowsNode = knowsNode || own.InitializeCSINodeWithAnnotation() == nil
 		select {
 		case <-ctx.Done():

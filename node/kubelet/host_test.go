@@ -94,12 +94,12 @@ func TestStateFileCheck(t *testing.T) {
 	if found := checkStateFiles(dir); len(found) != 0 {
 		t.Fatalf("first start: %v", found)
 	}
-	good, cut := filepath.Join(dir, "cpu_manager_state"), filepath.Join(dir, "allocated_pods_state")
-	if err := errors.Join(os.WriteFile(good, []byte(`{"policyName":"none"}`), 0o600), os.WriteFile(cut, nil, 0o600)); err != nil {
+	good, severed := filepath.Join(dir, "cpu_manager_state"), filepath.Join(dir, "allocated_pods_state")
+	if err := errors.Join(os.WriteFile(good, []byte(`{"policyName":"none"}`), 0o600), os.WriteFile(severed, nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}
 	found := checkStateFiles(dir)
-	if len(found) != 1 || !strings.Contains(found[0].What, cut) {
+	if len(found) != 1 || !strings.Contains(found[0].What, severed) {
 		t.Fatalf("found %v, want the empty file alone", found)
 	}
 }
@@ -188,8 +188,8 @@ func TestStartLog(t *testing.T) {
 func TestSeveredClient(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer server.Close()
-	var cut atomic.Bool
-	client := &http.Client{Transport: severable{next: http.DefaultTransport, cut: &cut}}
+	var severed atomic.Bool
+	client := &http.Client{Transport: severable{next: http.DefaultTransport, severed: &severed}}
 	get := func() error {
 		resp, err := client.Post(server.URL, "text/plain", io.NopCloser(strings.NewReader("x"))) //nolint:noctx // a test
 		if err == nil {
@@ -200,7 +200,7 @@ func TestSeveredClient(t *testing.T) {
 	if err := get(); err != nil {
 		t.Fatal(err)
 	}
-	cut.Store(true)
+	severed.Store(true)
 	if err := get(); !errors.Is(err, errSevered) {
 		t.Fatalf("request after the cut: %v", err)
 	}

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ensureKmsg sees to it that path, /dev/kmsg but for tests, can be opened: the
-// kubelet reads out-of-memory kills from it and does not start without it. A
-// container or a bare chroot may lack it. It returns whether kills will be seen.
+// ensureKmsg makes sure that path can be opened. It is /dev/kmsg except in tests. The kubelet reads
+// out-of-memory kills from it and does not start without it, but a container or chroot may lack it.
+// seen reports whether the kubelet will see these kills.
 func ensureKmsg(path string) (seen bool, err error) {
 	if f, err := os.Open(path); err == nil {
 		return true, f.Close()
@@ -25,7 +25,7 @@ func ensureKmsg(path string) (seen bool, err error) {
 		}
 		_ = os.Remove(path)
 	}
-	// Not allowed to have the device: let the reader find an empty log.
+	// The device is not permitted here. Give the kubelet an empty log.
 	if err := os.Symlink(os.DevNull, path); err != nil {
 		return false, fmt.Errorf("replace missing kernel log: %w", err)
 	}

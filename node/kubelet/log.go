@@ -9,11 +9,10 @@ import (
 	"sync/atomic"
 )
 
-// startLog passes the kubelet's records on. While the kubelet starts it hands
-// the errors among them to note first: the kubelet logs why it gives up and
-// exits in the next statement. Errors that every start brings are debug then,
-// and so are all errors once it was told to stop, and what the kubelet tells at
-// its information levels at any time.
+// startLog is the kubelet's log handler. During startup it first passes each error to note, because
+// the kubelet may exit right after logging it. It lowers three kinds of records to debug level:
+// errors that occur at every start, everything after the kubelet was told to stop, and all
+// informational records.
 type startLog struct {
 	slog.Handler
 	note     func(reason string)
@@ -22,9 +21,8 @@ type startLog struct {
 	attrs    []slog.Attr
 }
 
-// expectedAtStart lists, by the beginning of their text, errors that the kubelet
-// logs at every start, because it asks before the answer can be there, or on
-// every host that does not let it change its own limits.
+// expectedAtStart lists the prefixes of harmless startup errors. The kubelet logs them because it
+// asks for data too early, or because the host does not let it change its own limits.
 func expectedAtStart() []string {
 	return []string{
 		"Skipping pod synchronization",

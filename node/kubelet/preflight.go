@@ -22,12 +22,12 @@ import (
 type Problem struct {
 	What  string // what is wrong
 	Fix   string // what to do about it
-	Fatal bool   // the kubelet would end the process; otherwise it only works less well
+	Fatal bool   // the kubelet would exit the process; otherwise it is only degraded
 }
 
 func (p Problem) String() string { return p.What + "; " + p.Fix }
 
-// Fatal picks the problems that keep a kubelet from starting, as one error.
+// Fatal joins the fatal problems into one error.
 func Fatal(problems []Problem) error {
 	var errs []error
 	for _, p := range problems {
@@ -38,9 +38,8 @@ func Fatal(problems []Problem) error {
 	return errors.Join(errs...)
 }
 
-// Preflight checks the host for what the kubelet would end the process over. It
-// starts nothing and leaves nothing behind but the directories it makes.
-// containerd need not run yet.
+// Preflight checks the host for conditions that would make the kubelet exit the process. It starts
+// nothing, and leaves behind only the directories that it creates. containerd need not run yet.
 func Preflight(cfg Config) []Problem {
 	if err := cfg.Validate(); err != nil {
 		return []Problem{{What: err.Error(), Fix: "correct the settings", Fatal: true}}
@@ -80,7 +79,7 @@ func checkPort(listen netip.AddrPort) []Problem {
 	return nil
 }
 
-// maxSocketPath is the length of a unix socket's path that the kernel takes.
+// maxSocketPath is the kernel's limit on the length of a unix socket's path.
 const maxSocketPath = 107
 
 func checkDirs(cfg *Config) []Problem {
@@ -112,8 +111,8 @@ func checkDirs(cfg *Config) []Problem {
 	return found
 }
 
-// probeDir makes dir if need be and writes a byte into it: a full disk lets a
-// file be created and nothing put into it.
+// probeDir creates dir if needed and writes a byte to a file in it. Creating an empty file would
+// succeed even on a full disk.
 func probeDir(dir string, mode fs.FileMode) error {
 	if err := os.MkdirAll(dir, mode); err != nil {
 		return err
@@ -127,9 +126,9 @@ func probeDir(dir string, mode fs.FileMode) error {
 	return errors.Join(err, f.Close())
 }
 
-// checkAddresses looks for the node's addresses on this host: the kubelet never
-// gets ready with one that is not there. It may still come: a node that boots
-// with no network is given its address before the kubelet starts.
+// checkAddresses checks that this host has the node's addresses. The kubelet does not become ready
+// without them. This is not fatal: a node that boots without a network gets its address before the
+// kubelet starts.
 func checkAddresses(want []netip.Addr) []Problem {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
@@ -183,8 +182,7 @@ func Sysctls() map[string]string {
 	}
 }
 
-// checkSysctls looks for settings that are not as the kubelet wants them and
-// that it could not change.
+// checkSysctls finds sysctls that the kubelet needs to change but cannot.
 func checkSysctls() []Problem {
 	var found []Problem
 	for name, want := range Sysctls() {

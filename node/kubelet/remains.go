@@ -20,21 +20,22 @@ import (
 	"github.com/mootkube/moot/node/reset"
 )
 
-// podGroups are the cgroups that a kubelet makes for pods, by cgroup driver.
+// podGroups are the cgroups that a kubelet creates for pods, one per cgroup driver.
 var podGroups = [...]string{"kubepods", "kubepods.slice"}
 
 // containerLogs holds links to the files in [Config.PodLogsDir].
 const containerLogs = "/var/log/containers"
 
-// Directories are those that a kubelet makes outside of the daemon's.
+// Directories returns the directories that a kubelet creates outside of the daemon's.
 func (c *Config) Directories() []string { return []string{c.RootDir, c.PodLogsDir, containerLogs} }
 
-// PodsDir is in RootDir. It has a directory for each pod, also for those of a
-// kubelet that was there before.
+// PodsDir returns the directory in RootDir that has a subdirectory for each pod, including the pods
+// of an earlier kubelet.
 func (c *Config) PodsDir() string { return filepath.Join(c.RootDir, "pods") }
 
-// Made tells by its name whether a kubelet made something in one of the
-// Directories or PodsDir. Users have seccomp profiles and credentials of registries in RootDir.
+// Made returns a function that reports whether a kubelet created the named entry in dir. dir is
+// PodsDir or one of the Directories. RootDir may also hold the user's seccomp profiles and registry
+// credentials.
 func (c *Config) Made(dir string) func(name string) bool {
 	if dir != c.RootDir {
 		return reset.All
@@ -42,15 +43,15 @@ func (c *Config) Made(dir string) func(name string) bool {
 	return func(name string) bool { return slices.Contains(rootFiles, name) || slices.Contains(stateFiles, name) }
 }
 
-// rootFiles are what a kubelet makes in its directory, beside stateFiles. make
-// accept-hosts finds a name that is missing here.
+// rootFiles are the entries that a kubelet creates in its directory, in addition to stateFiles.
+// `make accept-hosts` detects names that are missing here.
 var rootFiles = []string{
 	"pods", "plugins", "plugins_registry", "pod-resources", "pods-api", "device-plugins", "checkpoints",
 	"image_manager", "pki", "graceful_node_shutdown_state",
 }
 
-// Serves reports whether any kubelet runs on this machine: there can be one, and
-// what lies in the usual places is its.
+// Serves reports whether any kubelet runs on this machine. There can be only one, and the usual
+// directories belong to it.
 func (c *Config) Serves() bool {
 	listener, err := net.Listen("tcp", c.Listen.String()) //nolint:noctx // it does not block
 	if err == nil {
@@ -59,8 +60,8 @@ func (c *Config) Serves() bool {
 	return errors.Is(err, syscall.EADDRINUSE)
 }
 
-// Remains lists what a kubelet leaves on the machine beside its directories: the
-// cgroups of pods, with processes that lost their runtime.
+// Remains lists what a kubelet leaves on the machine besides its directories: the cgroups of pods,
+// including orphaned processes.
 func Remains(cfg Config) ([]reset.Item, error) {
 	groups, err := cfg.podCgroups()
 	if err != nil || len(groups) == 0 {
@@ -100,7 +101,7 @@ func removeCgroup(ctx context.Context, dir string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if slice := filepath.Base(dir); strings.HasSuffix(slice, ".slice") {
-		// It is systemd's, which forgets it only if it is asked to.
+		// systemd manages the slice, and forgets it only when it is stopped.
 		if out, err := exec.CommandContext(ctx, "systemctl", "stop", slice).CombinedOutput(); err != nil { //nolint:gosec // one of two names
 			return fmt.Errorf("stop %s: %w: %s", slice, err, strings.TrimSpace(string(out)))
 		}

@@ -25,9 +25,9 @@ import (
 
 // Kubelet is one kubelet, not yet started.
 type Kubelet struct {
-	cfg    Config
-	server *options.KubeletServer
-	guard  *Guard // does nothing without a file
+	cfg     Config
+	server  *options.KubeletServer
+	limiter *CrashLoopLimiter // does nothing without a file
 
 	starting atomic.Bool // from Begin until the start is settled
 }
@@ -41,7 +41,7 @@ func New(cfg Config) (*Kubelet, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Kubelet{cfg: cfg, server: server, guard: NewGuard(cfg.GuardFile, fingerprint(server))}, nil
+	return &Kubelet{cfg: cfg, server: server, limiter: NewCrashLoopLimiter(cfg.GuardFile, fingerprint(server))}, nil
 }
 
 // fingerprint changes whenever the kubelet's settings do.
@@ -62,18 +62,18 @@ func fingerprint(server *options.KubeletServer) string {
 // starts took the process down. It may be called once in a process. Pods keep
 // running when it returns.
 func (k *Kubelet) Run(ctx context.Context, ready func()) (err error) {
-	if err := k.guard.Begin(); err != nil {
+	if err := k.limiter.Begin(); err != nil {
 		return err
 	}
 	k.starting.Store(true)
 	asked := ctx
 	defer func() {
 		if err != nil && asked.Err() == nil {
-			k.guard.Note(err.Error()) // the start failed: the mark stays
+			k.limiter.Note(err.Error()) // the start failed, so it stays recorded
 			return
 		}
 		if err := k.settle(); err != nil {
-			k.cfg.Log.Warn("kubelet start marks not removed", "err", err)
+			k.cfg.Log.Warn("cannot remove the kubelet's crash-loop state", "err", err)
 		}
 	}()
 	// Without it, container metrics have no names of pods and containers.
@@ -99,7 +99,7 @@ func (k *Kubelet) Run(ctx context.Context, ready func()) (err error) {
 	}
 
 	ctx = klog.NewContext(ctx, logr.FromSlogHandler(startLog{
-		Handler: k.cfg.Log.Handler(), note: k.guard.Note, starting: &k.starting, stopped: ctx.Done(),
+		Handler: k.cfg.Log.Handler(), note: k.limiter.Note, starting: &k.starting, stopped: ctx.Done(),
 	}))
 	deps, err := app.UnsecuredDependencies(ctx, k.server, utilfeature.DefaultFeatureGate)
 	if err != nil {
@@ -113,7 +113,7 @@ func (k *Kubelet) Run(ctx context.Context, ready func()) (err error) {
 			return fmt.Errorf("build authentication: %w", err)
 		}
 		reload(ctx.Done())
-		deps.Auth = callers{auth, k.cfg.Refuses}
+		deps.Auth = refusingAuth{auth, k.cfg.Refuses}
 	}
 
 	started := time.Now()
@@ -136,7 +136,7 @@ func (k *Kubelet) Run(ctx context.Context, ready func()) (err error) {
 // settleLater marks the start as survived once the kubelet has been up for long
 // enough, ready or not: a node without a network is not a crash loop.
 func (k *Kubelet) settleLater(ctx context.Context) error {
-	timer := time.NewTimer(guardGrace)
+	timer := time.NewTimer(stableAfter)
 	defer timer.Stop()
 	select {
 	case <-ctx.Done():
@@ -149,11 +149,11 @@ func (k *Kubelet) settleLater(ctx context.Context) error {
 // settle ends the start: it was no crash.
 func (k *Kubelet) settle() error {
 	k.starting.Store(false)
-	return k.guard.Settle()
+	return k.limiter.Settle()
 }
 
-// watchReady polls the Node until it has reported Ready since started. Polling,
-// because it ends within seconds and must not depend on a watch being served.
+// watchReady polls the Node until it has reported Ready since started. It polls because this takes
+// only seconds and must not depend on a working watch.
 func (k *Kubelet) watchReady(ctx context.Context, client clientset.Interface, started time.Time, ready func()) error {
 	ticker := time.NewTicker(200 * time.Millisecond)
 	defer ticker.Stop()
@@ -177,8 +177,7 @@ func (k *Kubelet) watchReady(ctx context.Context, client clientset.Interface, st
 	return nil
 }
 
-// readySince tells whether node says it is ready and said so at or after t.
-// The API keeps whole seconds.
+// readySince reports whether node reported Ready at or after t. The API stores whole seconds.
 func readySince(node *corev1.Node, t time.Time) bool {
 	for _, c := range node.Status.Conditions {
 		if c.Type == corev1.NodeReady {
@@ -188,7 +187,7 @@ func readySince(node *corev1.Node, t time.Time) bool {
 	return false
 }
 
-// IsCrashLoop tells whether err is the refusal of a [Guard].
+// IsCrashLoop reports whether err is a [*CrashLoopError].
 func IsCrashLoop(err error) bool {
 	var loop *CrashLoopError
 	return errors.As(err, &loop)

@@ -12,8 +12,8 @@ import (
 	kubeletconfig "k8s.io/kubernetes/pkg/kubelet/apis/config"
 )
 
-// newServer lays out upstream's configuration for c: the base, the tuning, and
-// the user's arguments over both.
+// newServer builds upstream's configuration for c: base settings, then tuning, then the user's
+// arguments.
 func newServer(c *Config) (*options.KubeletServer, error) {
 	s, err := options.NewKubeletServer()
 	if err != nil {
@@ -26,9 +26,8 @@ func newServer(c *Config) (*options.KubeletServer, error) {
 	if err := applyArgs(s, c.ExtraArgs); err != nil {
 		return nil, err
 	}
-	// Ours to decide whatever the arguments say: nobody in this cluster approves
-	// certificate requests of kubelets, and a second healthz port clashes with
-	// nothing only when it is off or asked for.
+	// These stay off whatever the arguments say, because nothing in this cluster approves the
+	// certificate requests of kubelets.
 	s.RotateCertificates = false
 	s.ServerTLSBootstrap = false
 	if err := options.ValidateKubeletServer(s); err != nil {
@@ -73,8 +72,7 @@ func setSecurity(s *options.KubeletServer, c *Config) {
 	s.EnableServer = true
 }
 
-// setHost makes the kubelet take the host as it is: cgroup v1 as well as v2,
-// and swap, which pods simply do not get to use.
+// setHost makes the kubelet accept cgroup v1 and v2, and hosts with swap. Pods do not use swap.
 func setHost(s *options.KubeletServer, c *Config) {
 	s.FailCgroupV1 = false
 	s.FailSwapOn = false
@@ -87,8 +85,8 @@ func setHost(s *options.KubeletServer, c *Config) {
 	s.ProtectKernelDefaults = false
 	s.MakeIPTablesUtilChains = false // kube-proxy's nftables mode needs none of them
 	s.MaxPods = int32(c.MaxPods)
-	// Upstream keeps 10 and 15 % of a disk free, which on a large disk is a lot
-	// to leave unused and on a developer's machine evicts everything.
+	// Upstream keeps 10 and 15 % of a disk free. That wastes a lot of a large disk, and evicts
+	// everything on a developer's machine.
 	s.EvictionHard = map[string]string{
 		"memory.available":  "100Mi",
 		"nodefs.available":  "5%",
@@ -99,9 +97,8 @@ func setHost(s *options.KubeletServer, c *Config) {
 	s.ImageGCLowThresholdPercent = 85
 }
 
-// setTuning is about the time from a pod being bound to it running. Upstream's
-// request limits are meant for thousands of kubelets sharing one API server;
-// here the API server is in the same process.
+// setTuning shortens the time from binding a pod to running it. Upstream's rate limits are meant
+// for thousands of kubelets per API server. Here the API server is in the same process.
 func setTuning(s *options.KubeletServer) {
 	s.KubeAPIQPS = 200
 	s.KubeAPIBurst = 400
@@ -114,8 +111,8 @@ func setTuning(s *options.KubeletServer) {
 	s.RegistryBurst = 40
 	// A network volume is mounted only after a status has listed it as in use.
 	s.NodeStatusUpdateFrequency = metav1.Duration{Duration: 2 * time.Second}
-	// How often a status is reported in which nothing changed: the Lease tells
-	// that the node lives, and the disk of an idle node stays still.
+	// Report an unchanged status rarely. The Lease shows that the node is alive, and an idle node
+	// then does not write to disk.
 	s.NodeStatusReportFrequency = metav1.Duration{Duration: time.Hour}
 	s.ContentType = "application/vnd.kubernetes.protobuf"
 }

@@ -10,7 +10,7 @@ func TestFailedStartsAreCounted(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.GuardFile = filepath.Join(t.TempDir(), "starts")
 	cfg.Kubeconfig = filepath.Join(t.TempDir(), "missing")
-	for i := range guardTries + 1 {
+	for i := range crashLimit + 1 {
 		k, err := New(cfg)
 		if err != nil {
 			t.Fatal(err)
@@ -19,7 +19,7 @@ func TestFailedStartsAreCounted(t *testing.T) {
 		if err == nil {
 			t.Fatal("a kubelet started without a kubeconfig")
 		}
-		if got, want := IsCrashLoop(err), i == guardTries; got != want {
+		if got, want := IsCrashLoop(err), i == crashLimit; got != want {
 			t.Fatalf("start %d refused: %v, want %v: %v", i+1, got, want, err)
 		}
 	}

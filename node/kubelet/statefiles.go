@@ -9,14 +9,14 @@ import (
 	"path/filepath"
 )
 
-// stateFiles are those of the kubelet's files in its directory that hold JSON.
+// stateFiles are the JSON files in the kubelet's directory.
 var stateFiles = []string{
 	"cpu_manager_state", "memory_manager_state", "dra_manager_state",
 	"allocated_pods_state", "actuated_pods_state",
 }
 
-// checkStateFiles looks for state files of the kubelet that are no JSON: it
-// would end the process over each of them, at every start.
+// checkStateFiles finds state files with invalid JSON. Each would make the kubelet exit the process
+// at every start.
 func checkStateFiles(rootDir string) []Problem {
 	var found []Problem
 	for _, name := range stateFiles {

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 )
 
-// Config is what a node's provisioner is told.
+// Config configures a node's provisioner.
 type Config struct {
 	NodeName   string
 	Dir        string // base directory of all volumes of this node
@@ -20,7 +20,7 @@ func DefaultConfig() Config {
 	return Config{Dir: "/var/lib/moot/volumes", Log: slog.Default()}
 }
 
-// Validate says what is wrong with the settings, all of it at once.
+// Validate returns all errors in the settings.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.NodeName == "" {
@@ -32,7 +32,7 @@ func (c *Config) Validate() error {
 		}
 	}
 	if c.Dir == "/" {
-		errs = append(errs, errors.New("volume directory /: choose a directory of its own"))
+		errs = append(errs, errors.New("volume directory /: choose a separate directory"))
 	}
 	if c.Log == nil {
 		errs = append(errs, errors.New("logger: not set"))

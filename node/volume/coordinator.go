@@ -31,21 +31,20 @@ const (
 	// finalizer keeps a PersistentVolume until its data is deleted.
 	finalizer = "external-provisioner.volume.kubernetes.io/finalizer"
 
-	// checkEvery is how often the coordinator looks, beside when something changes.
+	// checkEvery is the coordinator's resync interval.
 	checkEvery = 5 * time.Second
-	// goneAfter is for how long a node must be missing before its volumes are
-	// given up: a living one does its own work in less.
+	// goneAfter is how long a Node must be missing before its volumes are given up. A live node
+	// cleans up its own volumes sooner.
 	goneAfter = 15 * time.Second
-	// silentAfter is for how long a node may be silent before claims that it has
-	// not served yet go to another one.
+	// silentAfter is how long a node may be not ready before its pending claims go to another node.
 	silentAfter = time.Minute
-	// tellEvery is how often a claim that waits is told why; Events last an hour.
-	tellEvery = 30 * time.Minute
+	// warnEvery is how often the Event on a pending claim is repeated. Events last an hour.
+	warnEvery = 30 * time.Minute
 )
 
-// coordinator does what the provisioner of no single node can: it chooses nodes
-// for claims that no pod has placed, and looks after claims and volumes of nodes
-// that are gone. One runs on every node; all but one of them rest, see [leads].
+// coordinator does the cluster-wide work. It chooses nodes for claims that have no pod yet, and
+// handles the claims and volumes of nodes that are gone. It runs on every node, but only one is
+// active: see [isCoordinator].
 type coordinator struct {
 	node    string
 	client  kubernetes.Interface
@@ -59,9 +58,9 @@ type coordinator struct {
 	volumes corelisters.PersistentVolumeLister
 	classes storagelisters.StorageClassLister
 
-	// Each check replaces these, so that they hold only what there still is.
-	gone, silent map[string]time.Time    // nodes that a claim or volume needs, since when
-	told         map[types.UID]time.Time // claims that were told why they wait
+	// Each check rebuilds these maps, which drops the entries of deleted objects.
+	gone, silent map[string]time.Time    // by node of a claim or volume: when it went missing, or became not ready
+	warned       map[types.UID]time.Time // when a pending claim last got an Event
 }
 
 func newCoordinator(cfg Config, client kubernetes.Interface, shared informers.SharedInformerFactory, events record.EventRecorder) (*coordinator, error) {
@@ -90,7 +89,7 @@ func (c *coordinator) run(ctx context.Context) {
 	defer tick.Stop()
 	for {
 		if err := c.check(ctx); err != nil && ctx.Err() == nil {
-			c.log.Warn("volumes of missing nodes and unplaced claims wait, trying again", "err", err)
+			c.log.Warn("cannot handle unplaced claims or volumes of missing nodes, retrying", "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -101,11 +100,11 @@ func (c *coordinator) run(ctx context.Context) {
 	}
 }
 
-// check does all there is to do now, if this node leads.
+// check does one pass, if this node is the active coordinator.
 func (c *coordinator) check(ctx context.Context) error {
 	all, err := c.list()
-	if err != nil || !leads(c.node, all.nodes) {
-		c.gone, c.silent, c.told = nil, nil, nil
+	if err != nil || !isCoordinator(c.node, all.nodes) {
+		c.gone, c.silent, c.warned = nil, nil, nil
 		return err
 	}
 	c.watchNodes(all)
@@ -115,11 +114,11 @@ func (c *coordinator) check(ctx context.Context) error {
 			errs = append(errs, c.deleteVolume(ctx, pv))
 		}
 	}
-	told := c.told
-	c.told = map[types.UID]time.Time{}
+	warned := c.warned
+	c.warned = map[types.UID]time.Time{}
 	for _, claim := range all.claims {
-		if at, ok := told[claim.UID]; ok && c.now().Sub(at) < tellEvery {
-			c.told[claim.UID] = at
+		if at, ok := warned[claim.UID]; ok && c.now().Sub(at) < warnEvery {
+			c.warned[claim.UID] = at
 		}
 		if class := all.waitsFor(claim); class != nil {
 			errs = append(errs, c.checkClaim(ctx, claim, class, all))
@@ -128,7 +127,7 @@ func (c *coordinator) check(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// objects are those that the coordinator decides by.
+// objects are the input of one pass.
 type objects struct {
 	nodes   []*corev1.Node
 	claims  []*corev1.PersistentVolumeClaim
@@ -171,15 +170,15 @@ func (all *objects) waitsFor(claim *corev1.PersistentVolumeClaim) *storagev1.Sto
 	return class
 }
 
-// hasFree tells whether somebody made a volume of the class by hand, which a
-// claim may get that could not be served otherwise.
+// hasFree reports whether the class has an available, manually created volume. A claim that this
+// provisioner cannot serve may still bind to it.
 func (all *objects) hasFree(class *storagev1.StorageClass) bool {
 	return slices.ContainsFunc(all.volumes, func(pv *corev1.PersistentVolume) bool {
 		return pv.Spec.StorageClassName == class.Name && pv.Status.Phase == corev1.VolumeAvailable
 	})
 }
 
-// watchNodes notes since when nodes are missing or silent.
+// watchNodes records since when nodes are missing or not ready.
 func (c *coordinator) watchNodes(all objects) {
 	ready := map[string]bool{}
 	for _, node := range all.nodes {
@@ -214,23 +213,22 @@ func (c *coordinator) lasts(since map[string]time.Time, node string, long time.D
 	return ok && c.now().Sub(at) >= long
 }
 
-// checkClaim gives a claim that waits a node that can serve it, or tells it why
-// it waits.
+// checkClaim selects a node for a pending claim, or records an Event on why it is pending.
 func (c *coordinator) checkClaim(ctx context.Context, claim *corev1.PersistentVolumeClaim, class *storagev1.StorageClass, all objects) error {
 	selected := claim.Annotations[selectedNode]
 	if selected != "" && !c.lasts(c.gone, selected, goneAfter) && !c.lasts(c.silent, selected, silentAfter) {
-		return nil // that node's provisioner serves it, and says what is wrong
+		return nil // that node's provisioner serves it or reports the error
 	}
 	asked := claim.Annotations[storageProvisioner] == Name
 	if err := refusal(claim); err != nil {
 		if asked || !all.hasFree(class) {
-			c.tell(claim, err.Error())
+			c.warn(claim, err.Error())
 		}
 		return nil
 	}
 	if class.VolumeBindingMode != nil && *class.VolumeBindingMode == storagev1.VolumeBindingWaitForFirstConsumer {
 		if selected == "" {
-			return nil // the scheduler has the word
+			return nil // the scheduler chooses
 		}
 		return c.place(ctx, claim, "")
 	}
@@ -239,13 +237,13 @@ func (c *coordinator) checkClaim(ctx context.Context, claim *corev1.PersistentVo
 	}
 	node, err := chooseNode(class, all.nodes, all.volumes)
 	if err != nil {
-		c.tell(claim, err.Error())
+		c.warn(claim, err.Error())
 		return nil
 	}
 	return c.place(ctx, claim, node)
 }
 
-// place notes on a claim which node makes its volume; without one, the scheduler
+// place annotates a claim with the node that creates its volume. If node is "", the scheduler
 // chooses again.
 func (c *coordinator) place(ctx context.Context, claim *corev1.PersistentVolumeClaim, node string) error {
 	before := claim.Annotations[selectedNode]
@@ -257,7 +255,7 @@ func (c *coordinator) place(ctx context.Context, claim *corev1.PersistentVolumeC
 	}
 	_, err := c.client.CoreV1().PersistentVolumeClaims(claim.Namespace).Update(ctx, claim, metav1.UpdateOptions{})
 	if apierrors.IsConflict(err) || apierrors.IsNotFound(err) {
-		return nil // somebody else was faster: the next check sees what it is now
+		return nil // the claim has changed; the next check sees it
 	}
 	if err != nil {
 		return fmt.Errorf("place claim %s/%s: %w", claim.Namespace, claim.Name, err)
@@ -268,16 +266,16 @@ func (c *coordinator) place(ctx context.Context, claim *corev1.PersistentVolumeC
 	return nil
 }
 
-// tell explains on a claim why it waits.
-func (c *coordinator) tell(claim *corev1.PersistentVolumeClaim, why string) {
-	if _, ok := c.told[claim.UID]; ok {
+// warn records an Event on why a claim is pending.
+func (c *coordinator) warn(claim *corev1.PersistentVolumeClaim, why string) {
+	if _, ok := c.warned[claim.UID]; ok {
 		return
 	}
-	c.told[claim.UID] = c.now()
+	c.warned[claim.UID] = c.now()
 	c.events.Event(claim, corev1.EventTypeWarning, "ProvisioningFailed", why)
 }
 
-// deleteVolume removes a PersistentVolume whose data went with its node.
+// deleteVolume removes a PersistentVolume whose node, and so its data, is gone.
 func (c *coordinator) deleteVolume(ctx context.Context, pv *corev1.PersistentVolume) error {
 	volumes := c.client.CoreV1().PersistentVolumes()
 	err := volumes.Delete(ctx, pv.Name, metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &pv.UID}})

@@ -1,25 +1,23 @@
-// Package volume gives PersistentVolumeClaims directories of the node their pod
-// runs on: a local-path provisioner inside the daemon.
+// Package volume is a local-path provisioner inside the daemon. It backs a PersistentVolumeClaim
+// with a directory on the node of its pod.
 //
-// Data flow: the scheduler chooses a node for the pod and notes it on the claim;
-// the provisioner of that node makes a directory and answers with a
-// PersistentVolume bound to the node. When the claim is deleted and the reclaim
-// policy is Delete, the provisioner of the node in the PersistentVolume removes
-// the directory; Retain leaves it. Upstream's provisioning controller does the
-// bookkeeping; each node acts on its own claims only, so there is no leader.
+// Data flow: the scheduler chooses a node for the pod and annotates the claim. That node's
+// provisioner creates a directory and a PersistentVolume that is bound to the node. When the claim
+// is deleted, the same provisioner removes the directory if the reclaim policy is Delete, and keeps
+// it if it is Retain. Upstream's provisioning controller does the bookkeeping. Each node handles
+// only its own claims, so there is no leader election.
 //
-// What no single node answers for is left to the coordinator on one of them: it
-// places claims whose class binds before a pod needs them, has the scheduler
-// choose again when a claim's node is gone, and removes the PersistentVolumes of
-// nodes that are no more.
+// The coordinator on one node does the cluster-wide work. It places claims with immediate binding,
+// makes the scheduler choose again when a claim's node is gone, and removes the PersistentVolumes
+// of removed nodes.
 //
-// Directories are named after the PersistentVolume, the namespace and the claim,
-// and are worked on relative to an open base directory, so that neither a name
-// nor a symbolic link a pod left behind leads outside. They are open to every
-// user inside pods, and to none of the host: the base directory is root's.
+// Directories are named after the PersistentVolume, the namespace and the claim. All file
+// operations are relative to an open base directory, so neither a name nor a pod's symbolic link
+// can escape it. Every user in a pod can access the volume. On the host only root can, because root
+// owns the base directory.
 //
 // [Provisioner.Run] owns all goroutines.
 //
-// It refuses shared access modes, block devices, selectors and clones, and says so
-// in an Event on the claim. The size asked for is noted and not enforced.
+// The provisioner rejects shared access modes, block devices, selectors and clones with an Event on
+// the claim. It records the requested size but does not enforce it.
 package volume

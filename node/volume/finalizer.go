@@ -14,13 +14,12 @@ import (
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 )
 
-// finalizerEvery is how often a volume gets the finalizer again that somebody took
-// away.
+// finalizerEvery is the minimum time before a removed finalizer is added again.
 const finalizerEvery = 15 * time.Minute
 
-// limitedClient is a client for the controller that adds the finalizer to each
-// volume at most once per finalizerEvery. Nodes with an earlier version remove it
-// at once: without a limit, both would write without end during an upgrade.
+// limitedClient adds the finalizer to each volume at most once per finalizerEvery. Nodes with an
+// earlier version remove it at once, so without the limit both would write endlessly during an
+// upgrade.
 type limitedClient struct {
 	kubernetes.Interface
 	mu    sync.Mutex
@@ -49,8 +48,8 @@ type limitedVolumes struct {
 	client *limitedClient
 }
 
-// Patch is what the controller adds and removes finalizers with. An addition that
-// comes too soon is left out, and the volume returned as it is.
+// Patch is the call that the controller uses to add and remove finalizers. It skips an addition
+// that comes too soon, and returns the unchanged volume.
 func (v limitedVolumes) Patch(ctx context.Context, name string, kind types.PatchType, data []byte, opts metav1.PatchOptions, sub ...string) (*corev1.PersistentVolume, error) {
 	var patch corev1.PersistentVolume
 	if err := json.Unmarshal(data, &patch); err != nil {

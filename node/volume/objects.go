@@ -18,11 +18,10 @@ import (
 )
 
 const (
-	// upstreamBinding names the object that gives the provisioners the rights
-	// that upstream has ready for them.
+	// upstreamBinding names the binding to upstream's role for provisioners.
 	upstreamBinding = "system:moot:volume"
 	upstreamRole    = "system:persistent-volume-provisioner"
-	// ownRole names the role with the rest, and its binding.
+	// ownRole names the role with the remaining permissions, and its binding.
 	ownRole = "system:moot:local-path"
 )
 
@@ -31,8 +30,8 @@ const ClassName = "local-path"
 
 const defaultClass = "storageclass.kubernetes.io/is-default-class"
 
-// class is the StorageClass as it is made first. It is the user's from then on:
-// to make another class the default, the annotation is taken off this one.
+// class returns the initial StorageClass. The user may change it afterwards, for example remove its
+// annotation to make another class the default.
 func class() *storagev1.StorageClass {
 	reclaim := corev1.PersistentVolumeReclaimDelete
 	binding := storagev1.VolumeBindingWaitForFirstConsumer
@@ -54,8 +53,8 @@ func binding(name, role string) *rbacv1.ClusterRoleBinding {
 	}
 }
 
-// role has what upstream's role for provisioners lacks: finalizers of volumes
-// are patched, and nodes are looked at.
+// role returns the permissions that upstream's role lacks: patching the finalizers of volumes, and
+// reading nodes.
 func role() *rbacv1.ClusterRole {
 	return &rbacv1.ClusterRole{
 		TypeMeta:   metav1.TypeMeta{APIVersion: rbacv1.SchemeGroupVersion.String(), Kind: "ClusterRole"},
@@ -67,9 +66,8 @@ func role() *rbacv1.ClusterRole {
 	}
 }
 
-// Ensure makes the cluster have what the provisioners need: their rights, and
-// the StorageClass if it is missing. client needs the rights of an
-// administrator.
+// Ensure creates the provisioners' RBAC objects, and the StorageClass if it is missing. client
+// needs administrator rights.
 func Ensure(ctx context.Context, client kubernetes.Interface) error {
 	roles := client.RbacV1().ClusterRoles()
 	if err := apply(ctx, roles.Patch, role(), ownRole); err != nil {
@@ -89,7 +87,7 @@ func Ensure(ctx context.Context, client kubernetes.Interface) error {
 	return nil
 }
 
-// apply writes an object as Moot's own: what others have changed in it is undone.
+// apply writes an object with server-side apply, and overrides changes by others.
 func apply[T any](ctx context.Context,
 	patch func(context.Context, string, types.PatchType, []byte, metav1.PatchOptions, ...string) (T, error),
 	object runtime.Object, name string,

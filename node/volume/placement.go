@@ -12,17 +12,16 @@ import (
 	"k8s.io/component-helpers/scheduling/corev1/nodeaffinity"
 )
 
-// isReady tells whether a node reports that it can run pods.
+// isReady reports whether a node's Ready condition is True.
 func isReady(node *corev1.Node) bool {
 	return slices.ContainsFunc(node.Status.Conditions, func(c corev1.NodeCondition) bool {
 		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
 	})
 }
 
-// leads tells whether a node is the one that looks after what no single node
-// answers for: the first by name that is ready. Each side of a partition has one.
-// Two at a time do no harm.
-func leads(name string, nodes []*corev1.Node) bool {
+// isCoordinator reports whether the named node is the active coordinator: the first ready node by
+// name. Each side of a partition has one. Two at a time do no harm.
+func isCoordinator(name string, nodes []*corev1.Node) bool {
 	first := ""
 	for _, node := range nodes {
 		if isReady(node) && (first == "" || node.Name < first) {
@@ -32,14 +31,13 @@ func leads(name string, nodes []*corev1.Node) bool {
 	return name == first
 }
 
-// toDelete tells whether a volume is of no more use and its data must go.
+// toDelete reports whether a volume is released and its data must be deleted.
 func toDelete(pv *corev1.PersistentVolume) bool {
 	return pv.Status.Phase == corev1.VolumeReleased && pv.Spec.PersistentVolumeReclaimPolicy == corev1.PersistentVolumeReclaimDelete
 }
 
-// chooseNode picks the node for a volume that is wanted before a pod is there to
-// say where: one that takes pods and that the class allows, with the fewest
-// volumes on it.
+// chooseNode picks the node for a claim with immediate binding. Among the schedulable nodes that
+// the class allows, it picks the one with the fewest volumes.
 func chooseNode(class *storagev1.StorageClass, nodes []*corev1.Node, volumes []*corev1.PersistentVolume) (string, error) {
 	used := map[string]int{}
 	for _, pv := range volumes {

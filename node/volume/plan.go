@@ -11,10 +11,10 @@ import (
 	"sigs.k8s.io/sig-storage-lib-external-provisioner/v13/controller"
 )
 
-// selectedNode is the annotation the scheduler notes its choice with.
+// selectedNode is the annotation in which the scheduler stores the chosen node.
 const selectedNode = "volume.kubernetes.io/selected-node"
 
-// refusal says why a claim cannot be served, nil if it can.
+// refusal returns why a claim cannot be served, or nil.
 func refusal(claim *corev1.PersistentVolumeClaim) error {
 	if err := unsupported(claim); err != nil {
 		return fmt.Errorf("claim has %w", err)
@@ -44,8 +44,8 @@ func unsupported(claim *corev1.PersistentVolumeClaim) error {
 // maxName is the longest file name that file systems take.
 const maxName = 255
 
-// dirName is the directory of a volume: told apart by the volume's name, and
-// found by people by the claim's.
+// dirName returns the directory name of a volume. The volume's name makes it unique, and the
+// claim's name helps people find it.
 func dirName(pvName string, claim *corev1.PersistentVolumeClaim) (string, error) {
 	if !safeName(pvName) {
 		return "", fmt.Errorf("volume name %q is no file name", pvName)
@@ -57,7 +57,7 @@ func dirName(pvName string, claim *corev1.PersistentVolumeClaim) (string, error)
 	return name, nil
 }
 
-// safeName tells whether name is a single path element of plain characters.
+// safeName reports whether name is a single path element of plain characters.
 func safeName(name string) bool {
 	return name != "" && len(name) <= 128 && name == sanitise(name) && strings.Trim(name, ".") != ""
 }
@@ -99,7 +99,7 @@ func buildVolume(opts controller.ProvisionOptions, node, path string) *corev1.Pe
 	}
 }
 
-// ownVolume tells whether the volume's directory is on node.
+// ownVolume reports whether the volume's directory is on node.
 func ownVolume(pv *corev1.PersistentVolume, node string) bool {
 	return pv.Spec.Local != nil && nodeOf(pv) == node
 }
@@ -119,9 +119,8 @@ func nodeOf(pv *corev1.PersistentVolume) string {
 	return ""
 }
 
-// dirOf is the name below base of the volume's directory. What a
-// PersistentVolume says can have been written by anyone with the right to, so
-// nothing is taken from it but a name that starts with its own.
+// dirOf returns the name of the volume's directory in base. The path in a PersistentVolume is
+// untrusted, so it must be directly in base and start with the volume's name.
 func dirOf(pv *corev1.PersistentVolume, base string) (string, error) {
 	path := filepath.Clean(pv.Spec.Local.Path)
 	name := filepath.Base(path)

@@ -25,7 +25,7 @@ import (
 // Name is how StorageClasses name the provisioner.
 const Name = "moot/local-path"
 
-// Provisioner makes and removes the volumes of one node.
+// Provisioner creates and removes the volumes of one node.
 type Provisioner struct {
 	cfg    Config
 	client kubernetes.Interface
@@ -50,7 +50,7 @@ func New(cfg Config) (*Provisioner, error) {
 // Run serves claims until ctx ends, and then returns nil.
 func (p *Provisioner) Run(ctx context.Context) error {
 	if err := os.MkdirAll(p.cfg.Dir, 0o700); err != nil {
-		return fmt.Errorf("make volume directory: %w", err)
+		return fmt.Errorf("create volume directory: %w", err)
 	}
 	shared := informers.NewSharedInformerFactory(p.client, controller.DefaultResyncPeriod)
 	volumes := shared.Core().V1().PersistentVolumes().Informer()
@@ -66,7 +66,7 @@ func (p *Provisioner) Run(ctx context.Context) error {
 		controller.Threadiness(2),
 		controller.FailedProvisionThreshold(0),
 		controller.FailedDeleteThreshold(0),
-		// Making a directory fails for reasons that pass, such as a full disk.
+		// Creating a directory can fail for temporary reasons, such as a full disk.
 		controller.RateLimiter(workqueue.NewTypedItemExponentialFailureRateLimiter[string](time.Second, time.Minute)),
 	)
 	if _, err := volumes.AddEventHandler(cache.ResourceEventHandlerFuncs{DeleteFunc: func(obj any) { p.deleted(ctx, obj) }}); err != nil {
@@ -89,9 +89,9 @@ func (p *Provisioner) Run(ctx context.Context) error {
 	return nil
 }
 
-// deleted removes the data of a PersistentVolume that is gone. The controller has
-// done so before, except for one that was being deleted already when an earlier
-// version ran: it has no finalizer and cannot get one.
+// deleted removes the data of a deleted PersistentVolume. Usually the controller has done that
+// already. The exception is a volume whose deletion began under an earlier version: it has no
+// finalizer and cannot get one.
 func (p *Provisioner) deleted(ctx context.Context, obj any) {
 	pv, ok := obj.(*corev1.PersistentVolume)
 	if !ok || pv.Annotations[provisionedBy] != Name || !toDelete(pv) || !p.ShouldDelete(ctx, pv) {
@@ -112,8 +112,7 @@ func (p *Provisioner) ShouldDelete(_ context.Context, pv *corev1.PersistentVolum
 	return ownVolume(pv, p.cfg.NodeName)
 }
 
-// Provision implements [controller.Provisioner]. A directory that is there
-// already, from a try that did not get to the end, is taken as it is.
+// Provision implements [controller.Provisioner]. It reuses a directory from an interrupted attempt.
 func (p *Provisioner) Provision(_ context.Context, opts controller.ProvisionOptions) (*corev1.PersistentVolume, controller.ProvisioningState, error) {
 	if opts.SelectedNodeName != p.cfg.NodeName {
 		return nil, controller.ProvisioningFinished, &controller.IgnoredError{Reason: "the pod is not on node " + p.cfg.NodeName}
@@ -126,9 +125,9 @@ func (p *Provisioner) Provision(_ context.Context, opts controller.ProvisionOpti
 		return nil, controller.ProvisioningFinished, err
 	}
 	if err := makeDir(p.cfg.Dir, name); err != nil {
-		return nil, controller.ProvisioningFinished, fmt.Errorf("make volume: %w", err)
+		return nil, controller.ProvisioningFinished, fmt.Errorf("create volume: %w", err)
 	}
-	p.cfg.Log.Info("volume made", "pv", opts.PVName, "claim", opts.PVC.Namespace+"/"+opts.PVC.Name)
+	p.cfg.Log.Info("volume created", "pv", opts.PVName, "claim", opts.PVC.Namespace+"/"+opts.PVC.Name)
 	return buildVolume(opts, p.cfg.NodeName, filepath.Join(p.cfg.Dir, name)), controller.ProvisioningFinished, nil
 }
 
@@ -142,7 +141,7 @@ func (p *Provisioner) Delete(_ context.Context, pv *corev1.PersistentVolume) err
 		return err
 	}
 	if _, err := os.Lstat(filepath.Join(p.cfg.Dir, name)); errors.Is(err, fs.ErrNotExist) {
-		return nil // an earlier try got this far
+		return nil // an earlier attempt removed it
 	}
 	mountinfo, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -158,8 +157,8 @@ func (p *Provisioner) Delete(_ context.Context, pv *corev1.PersistentVolume) err
 	return nil
 }
 
-// makeDir makes the directory name below base, open to all users: a pod may run
-// as any. Parents outside pods keep it closed.
+// makeDir creates the directory name in base. It is open to all users, because a pod may run as any
+// user. On the host, the parent's mode protects it.
 func makeDir(base, name string) error {
 	root, err := os.OpenRoot(base)
 	if err != nil {
@@ -174,14 +173,14 @@ func makeDir(base, name string) error {
 		return err
 	}
 	if !info.IsDir() {
-		return fmt.Errorf("%s is there and no directory", name)
+		return fmt.Errorf("%s exists and is not a directory", name)
 	}
-	// Mkdir's mode is cut by the umask.
+	// The umask restricts Mkdir's mode.
 	return root.Chmod(name, 0o777)
 }
 
-// removeDir removes the directory name below base and all in it, without
-// following symbolic links. That it is gone already is no error.
+// removeDir removes the directory name in base with its contents, without following symbolic links.
+// A missing directory is not an error.
 func removeDir(base, name string) error {
 	root, err := os.OpenRoot(base)
 	if err != nil {

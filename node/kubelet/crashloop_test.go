@@ -10,42 +10,42 @@ import (
 	"time"
 )
 
-// clockedGuard is a guard as a new process would open it, at a time.
-func clockedGuard(file, print string, now *time.Time) *Guard {
-	g := NewGuard(file, print)
+// limiterAt returns a limiter as a new process would open it at the given time.
+func limiterAt(file, print string, now *time.Time) *CrashLoopLimiter {
+	g := NewCrashLoopLimiter(file, print)
 	g.now = func() time.Time { return *now }
 	return g
 }
 
-func TestGuardRefusesAfterCrashes(t *testing.T) {
+func TestLimiterRefusesAfterCrashes(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "sub", "starts")
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
-	for i := range guardTries {
-		g := clockedGuard(file, "a", &now)
+	for i := range crashLimit {
+		g := limiterAt(file, "a", &now)
 		if err := g.Begin(); err != nil {
 			t.Fatalf("start %d: %v", i, err)
 		}
 		g.Note(fmt.Sprintf("reason %d", i)) // then the process dies
 		now = now.Add(time.Minute)
 	}
-	err := clockedGuard(file, "a", &now).Begin()
+	err := limiterAt(file, "a", &now).Begin()
 	var loop *CrashLoopError
 	if !errors.As(err, &loop) || !IsCrashLoop(fmt.Errorf("kubelet: %w", err)) {
 		t.Fatalf("start after crashes: %v", err)
 	}
-	if loop.Deaths != guardTries || loop.Reason != "reason 2" || !strings.Contains(err.Error(), file) {
+	if loop.Deaths != crashLimit || loop.Reason != "reason 2" || !strings.Contains(err.Error(), file) {
 		t.Errorf("refusal %+v: %v", loop, err)
 	}
-	if err := clockedGuard(file, "b", &now).Begin(); err != nil {
+	if err := limiterAt(file, "b", &now).Begin(); err != nil {
 		t.Errorf("other settings are refused: %v", err)
 	}
 }
 
-func TestGuardForgets(t *testing.T) {
+func TestLimiterForgets(t *testing.T) {
 	crash := func(t *testing.T, file string, now *time.Time) {
 		t.Helper()
-		for range guardTries {
-			if err := clockedGuard(file, "a", now).Begin(); err != nil {
+		for range crashLimit {
+			if err := limiterAt(file, "a", now).Begin(); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -53,8 +53,8 @@ func TestGuardForgets(t *testing.T) {
 	t.Run("after the window", func(t *testing.T) {
 		file, now := filepath.Join(t.TempDir(), "starts"), time.Now()
 		crash(t, file, &now)
-		now = now.Add(guardWindow)
-		if err := clockedGuard(file, "a", &now).Begin(); err != nil {
+		now = now.Add(crashWindow)
+		if err := limiterAt(file, "a", &now).Begin(); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -62,7 +62,7 @@ func TestGuardForgets(t *testing.T) {
 		file, now := filepath.Join(t.TempDir(), "starts"), time.Now()
 		crash(t, file, &now)
 		now = now.Add(-time.Hour)
-		if err := clockedGuard(file, "a", &now).Begin(); err != nil {
+		if err := limiterAt(file, "a", &now).Begin(); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -72,14 +72,14 @@ func TestGuardForgets(t *testing.T) {
 		if err := os.WriteFile(file, []byte(`{"starts":[`), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if err := clockedGuard(file, "a", &now).Begin(); err != nil {
+		if err := limiterAt(file, "a", &now).Begin(); err != nil {
 			t.Fatal(err)
 		}
 	})
 	t.Run("starts that got ready", func(t *testing.T) {
 		file, now := filepath.Join(t.TempDir(), "starts"), time.Now()
-		for range 2 * guardTries {
-			g := clockedGuard(file, "a", &now)
+		for range 2 * crashLimit {
+			g := limiterAt(file, "a", &now)
 			if err := g.Begin(); err != nil {
 				t.Fatal(err)
 			}
@@ -97,11 +97,11 @@ func TestGuardForgets(t *testing.T) {
 	})
 }
 
-func TestGuardReasonIsOfTheseStarts(t *testing.T) {
+func TestLimiterIgnoresOldReason(t *testing.T) {
 	now := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
-	state := guardState{Fingerprint: "a", Reason: "an old story", ReasonAt: now.Add(-time.Hour)}
-	for i := range guardTries {
-		state.Starts = append(state.Starts, aStart{At: now.Add(time.Duration(i-guardTries) * time.Second)})
+	state := limiterState{Fingerprint: "a", Reason: "an old story", ReasonAt: now.Add(-time.Hour)}
+	for i := range crashLimit {
+		state.Starts = append(state.Starts, startRecord{At: now.Add(time.Duration(i-crashLimit) * time.Second)})
 	}
 	if loop := decideStart(state, "a", now); loop == nil || loop.Reason != "" {
 		t.Fatalf("refusal %+v, want one without the old reason", loop)

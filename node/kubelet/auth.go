@@ -8,14 +8,15 @@ import (
 	"k8s.io/kubernetes/pkg/kubelet/server"
 )
 
-// callers is upstream's check of who calls the kubelet's API, without those that are refused.
-type callers struct {
+// refusingAuth is upstream's authentication for the kubelet API, but rejects some client
+// certificates.
+type refusingAuth struct {
 	server.AuthInterface
 	refuses func([]*x509.Certificate) bool
 }
 
-// AuthenticateRequest knows nobody in who is refused.
-func (c callers) AuthenticateRequest(req *http.Request) (*authenticator.Response, bool, error) {
+// AuthenticateRequest treats a caller with a refused certificate as unauthenticated.
+func (c refusingAuth) AuthenticateRequest(req *http.Request) (*authenticator.Response, bool, error) {
 	if req.TLS != nil && c.refuses(req.TLS.PeerCertificates) {
 		return nil, false, nil
 	}
