@@ -12,8 +12,8 @@ import (
 	"github.com/mootkube/moot/sched/partition"
 )
 
-// admitPolicies applies partition policies before upstream's plugins: the last of those charges
-// quotas, which a refusal would not give back.
+// admitPolicies installs the partition policy plugin before upstream's admission plugins. The last
+// of those charges quotas, and a later refusal would not refund them.
 func admitPolicies(config *app.Config, confirm func(context.Context) error) error {
 	kube, custom := config.KubeAPIs.ControlPlane.Generic, config.ApiExtensions.GenericConfig
 	client, err := kubernetes.NewForConfig(kube.LoopbackClientConfig)

@@ -9,15 +9,15 @@ import (
 	"k8s.io/kubernetes/cmd/kube-apiserver/app/options"
 )
 
-// AuditPolicyFile is the name of the default audit policy, a file beside the socket of
-// the store.
+// AuditPolicyFile is the file name of the default audit policy. The file is next to the store's
+// socket.
 const AuditPolicyFile = "default-audit-policy.yaml"
 
 //go:embed audit-policy.yaml
 var auditPolicy []byte
 
-// auditByDefault gives the options an audit policy, a file in dir, when the user named
-// a log or a webhook for audit events and no policy. Upstream records nothing then.
+// auditByDefault writes the default audit policy into dir and uses it, if the user configured an
+// audit log or webhook but no policy. Upstream would record nothing.
 func auditByDefault(opts *options.ServerRunOptions, dir string) error {
 	audit := opts.Audit
 	if audit.PolicyFile != "" || audit.LogOptions.Path == "" && audit.WebhookOptions.ConfigFile == "" {

@@ -22,16 +22,15 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// CheckArgs says what is wrong with the user's arguments and the files that they
-// name, all of it at once. It needs neither keys nor a store, starts nothing and
-// writes nothing; like [New] it sets the process's feature gates.
+// CheckArgs returns all errors in the user's arguments and in the files that they name. It needs no
+// keys or store, and starts and writes nothing. Like [New], it sets the process's feature gates.
 func (c Config) CheckArgs(ctx context.Context) error {
 	c.PKI = &pki.Bundle{}
 	opts, err := c.options()
 	if err != nil {
 		return err
 	}
-	// Stand-ins for the keys: without them upstream makes or reads some.
+	// Use placeholders for the keys, or upstream would generate or read them.
 	opts.SecureServing.ServerCert.CertKey = genericoptions.CertKey{CertFile: "-", KeyFile: "-"}
 	opts.ServiceAccountSigningKeyFile = ""
 	completed, err := opts.Complete(ctx)

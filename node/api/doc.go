@@ -1,28 +1,28 @@
-// Package api runs the Kubernetes API server inside the daemon: upstream's
-// kube-apiserver, its aggregation layer and its extension API server, in one
-// chain over the store's etcd API.
+// Package api runs the Kubernetes API server inside the daemon: upstream's kube-apiserver, its
+// aggregation layer and its extension API server, on top of the store's etcd API. README.md says
+// which file does what.
 //
-// Data flow: clients, over TLS on the node's port → [Config.Filter] →
-// upstream's handler chain → the guard against other nodes' resource versions
-// → storage → a unix socket where the store serves the etcd API.
+// Data flow: clients, over TLS on the node's port → [Config.Filter] → upstream's handler chain →
+// the resource version filter → storage → a unix socket where the store serves the etcd API.
 //
-// [New] checks the settings and the user's arguments, [Server.Run] builds the
-// chain, serves until its context ends and owns every goroutine it starts;
-// [Server.Ready] tells when /readyz has said ok. The upstream code registers
-// metrics, feature gates and capabilities for the whole process, so a process
-// can hold one Server in its life. WRITERS.md lists what an API server writes
-// by itself.
+// [New] validates the settings and the user's arguments. [Server.Run] builds the server, serves
+// until its context ends and owns every goroutine that it starts. [Server.Ready] signals that
+// /readyz has returned ok. Upstream registers metrics, feature gates and capabilities for the whole
+// process, so a process can run only one Server, once.
 //
-// All is stored as JSON that names its kind, custom resource definitions in
-// their version v1, so that changes can be merged field by field.
+// All objects are stored as JSON that includes their kind, and custom resource definitions in
+// version v1, so that changes can be merged field by field.
 //
-// What makes many such servers one cluster's: the guard (guard.go, place.go)
-// answers for resource versions that another node gave out; shared UIDs
-// (identity.go) make one object of what several nodes make; the filter in the
-// servers' own client (leader.go) leaves to the leader what one node does for
-// all; the ports (ports.go) follow the Services of all nodes. Package admit
-// applies partition policies.
+// Every node runs such a server. Four additions make them act as one cluster:
 //
-// It refuses arguments that the daemon owns, encryption of stored values and
-// their encoding as CBOR: ciphertext and unknown encodings cannot be merged.
+//   - versionfilter.go handles resource versions that are not from this node's history.
+//   - uids.go gives an object the same UID when several nodes create it.
+//   - leaderwrites.go lets only the leader make the writes that need a single writer.
+//     WRITERS.md lists everything that an API server writes on its own.
+//   - nodeports.go keeps the node port allocator in sync with the Services of all nodes.
+//
+// Package admit applies partition policies.
+//
+// The server rejects arguments that the daemon manages. It also rejects encryption at rest and CBOR
+// storage, because ciphertext and unknown encodings cannot be merged.
 package api

@@ -13,9 +13,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// checkFollower stops leading and holds the API server to leave alone what the
-// leader does for all, to serve kinds of custom resources that the leader has
-// brought about, and to take up what was left once it leads.
+// checkFollower checks that a follower makes none of the leader's writes, serves the custom
+// resources that the leader has established, and does the pending work once it leads.
 func checkFollower(t *testing.T, p *plane) {
 	t.Helper()
 	kinds, err := apiextensionsclient.NewForConfig(p.admin)
@@ -23,14 +22,14 @@ func checkFollower(t *testing.T, p *plane) {
 	definitions := kinds.ApiextensionsV1().CustomResourceDefinitions()
 	p.follows.Store(true)
 
-	// What a leader elsewhere has done arrives in the store.
+	// Another leader's write arrives in the store.
 	const from, to = "example.org", "arrived.example.net"
 	before := p.claims.Load()
 	p.copyStored(t, "/registry/apiextensions.k8s.io/customresourcedefinitions/boats."+from, from, to)
 	p.copyStored(t, "/registry/apiregistration.k8s.io/apiservices/v1."+from, from, to)
 	awaitBoat(t, p, to)
 
-	// What nobody has done yet waits.
+	// Work that no leader has done stays pending.
 	asked := p.asked.Load()
 	_, err = definitions.Create(t.Context(), boatKind("example.net"), metav1.CreateOptions{})
 	check(t, err)
@@ -41,7 +40,7 @@ func checkFollower(t *testing.T, p *plane) {
 		t.Errorf("conditions by one that does not lead: %+v", kind.Status.Conditions)
 	}
 
-	// What arrived in another order is not taken for what is to be deleted.
+	// Objects that arrive out of order are not deleted as orphans.
 	services, err := aggregationclient.NewForConfig(p.admin)
 	check(t, err)
 	p.copyStored(t, "/registry/apiregistration.k8s.io/apiservices/v1."+from, from, "early.example.net")
@@ -69,8 +68,7 @@ func checkFollower(t *testing.T, p *plane) {
 	awaitBoat(t, p, "example.net")
 }
 
-// copyStored puts a copy of the value at key into the store, with another name
-// for what is named in it, as a change of another node arrives.
+// copyStored stores a renamed copy of the value at key, as if it were replicated from another node.
 func (p *plane) copyStored(t *testing.T, key, from, to string) {
 	t.Helper()
 	value, ok := p.stored(t, key)[key]

@@ -92,8 +92,8 @@ func (a *answer) readEvents(t *testing.T, path string, body io.Reader) {
 	}
 }
 
-// checkForeign asks the first node with what the second gave out, whose clock
-// is ahead, and the other way around.
+// checkForeign sends each node the resource versions of the other. The second node's clock is
+// ahead.
 func checkForeign(t *testing.T, nodes []*node) {
 	const things = 7
 	const path = "/api/v1/namespaces/default/configmaps"
@@ -109,7 +109,7 @@ func checkForeign(t *testing.T, nodes []*node) {
 		check(t, err)
 		page, err := other.client.CoreV1().ConfigMaps("default").List(t.Context(), metav1.ListOptions{LabelSelector: "test=foreign", Limit: 3})
 		check(t, err)
-		// An own version that is yet to come: its state was lost.
+		// One of its own versions that is in the future, because its state was lost.
 		lost := fmt.Sprint(n.store.Revision() + 3600*100_000<<16)
 		const label = "labelSelector=test%3Dforeign&"
 		for _, rv := range []string{list.ResourceVersion, lost} {
@@ -132,7 +132,7 @@ func checkForeign(t *testing.T, nodes []*node) {
 		if got = ask(t, n, "DELETE", path+"?labelSelector=test%3Dnothing&resourceVersion="+list.ResourceVersion); got.code != http.StatusOK {
 			t.Errorf("delete of a collection: %+v", got)
 		}
-		// In a body it is a conflict, guard or not.
+		// In a body it is a conflict, with or without the filter.
 		thing := list.Items[0].DeepCopy()
 		thing.Data = map[string]string{"a": "b"}
 		if _, err := n.client.CoreV1().ConfigMaps("default").Update(t.Context(), thing, metav1.UpdateOptions{}); !apierrors.IsConflict(err) {

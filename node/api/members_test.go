@@ -21,8 +21,8 @@ import (
 	"github.com/mootkube/moot/sched"
 )
 
-// crowd is a membership that the test makes up, and what a term says of it.
-type crowd struct {
+// fakeMembership is a membership that the test controls. It also stores the term's report.
+type fakeMembership struct {
 	changed chan struct{}
 
 	mu     sync.Mutex
@@ -30,15 +30,15 @@ type crowd struct {
 	report sched.Report
 }
 
-func newCrowd(names ...string) *crowd {
-	c := &crowd{changed: make(chan struct{}, 1), health: map[string]sched.NodeHealth{}}
+func newCrowd(names ...string) *fakeMembership {
+	c := &fakeMembership{changed: make(chan struct{}, 1), health: map[string]sched.NodeHealth{}}
 	for _, name := range names {
 		c.health[name] = sched.NodeHealth{Name: name, State: sched.NodeAlive, Since: time.Now(), Birth: 1}
 	}
 	return c
 }
 
-func (c *crowd) set(state sched.NodeState, names ...string) {
+func (c *fakeMembership) set(state sched.NodeState, names ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range names {
@@ -55,7 +55,7 @@ func (c *crowd) set(state sched.NodeState, names ...string) {
 	}
 }
 
-func (c *crowd) members() (out []sched.NodeHealth) {
+func (c *fakeMembership) members() (out []sched.NodeHealth) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, h := range c.health {
@@ -64,13 +64,13 @@ func (c *crowd) members() (out []sched.NodeHealth) {
 	return out
 }
 
-func (c *crowd) tell(r sched.Report) {
+func (c *fakeMembership) tell(r sched.Report) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.report = r
 }
 
-func (c *crowd) verdict(name string) sched.Verdict {
+func (c *fakeMembership) verdict(name string) sched.Verdict {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, n := range c.report.Nodes {
@@ -81,8 +81,8 @@ func (c *crowd) verdict(name string) sched.Verdict {
 	return ""
 }
 
-// One term, real controllers and a real API server, nodes without kubelets: the
-// test says what kubelets would, and what the membership says of the nodes.
+// One term with real controllers and a real API server. The test plays the kubelets and the
+// membership.
 func TestMembers(t *testing.T) {
 	p := startPlane(t)
 	names := []string{"n1", "n2", "n3"}
@@ -106,7 +106,7 @@ func TestMembers(t *testing.T) {
 	t.Logf("pods are bound %s after the start of the term", time.Since(started).Round(time.Millisecond))
 	first := podsByName(t, p, "web")
 
-	// A blink takes pods out of the endpoints and leaves no trace.
+	// A short outage removes pods from the endpoints and leaves no trace.
 	who.set(sched.NodeSuspect, "n2")
 	since := time.Now()
 	awaitEndpoints(t, p, "web", func(ready map[string]int) bool { return ready["n2"] == 0 && len(ready) == 2 })
@@ -139,7 +139,7 @@ func TestMembers(t *testing.T) {
 }
 
 // checkEviction: a Job's pod does not wait for a node that died alone.
-func checkEviction(t *testing.T, p *plane, who *crowd) {
+func checkEviction(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	who.set(sched.NodeDead, "n2")
 	await(t, "eviction of the Job's pod", func(context.Context) bool {
@@ -155,7 +155,7 @@ func checkEviction(t *testing.T, p *plane, who *crowd) {
 
 // checkDeath: a dead node's pods are replaced elsewhere; when it is back it is
 // ready and takes pods again. All the while, the others' Leases are renewed.
-func checkDeath(t *testing.T, p *plane, who *crowd) {
+func checkDeath(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	who.set(sched.NodeDead, "n2")
 	since := time.Now()
@@ -193,7 +193,7 @@ func checkDeath(t *testing.T, p *plane, who *crowd) {
 
 // checkMajority: when two of three are lost at once, both are not ready, and the
 // last runs what may run twice. A Job waits, until its nodes are back.
-func checkMajority(t *testing.T, p *plane, who *crowd) {
+func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	before := podsByName(t, p, "job")
 	who.set(sched.NodeDead, "n2", "n3")
@@ -279,7 +279,7 @@ func startJob(t *testing.T, p *plane, name string, pods int32) {
 }
 
 // checkLeft: nothing of a member that has left stays.
-func checkLeft(t *testing.T, p *plane, who *crowd) {
+func checkLeft(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	who.set(sched.NodeLeft, "n3")
 	await(t, "n3 to be gone", func(ctx context.Context) bool {
@@ -389,8 +389,7 @@ func podsByName(t *testing.T, p *plane, name string) map[string]*corev1.Pod {
 	return out
 }
 
-// awaitEndpoints waits until the ready endpoints of a Service, counted by node,
-// are as is wants them.
+// awaitEndpoints waits until the function is accepts a Service's ready endpoints, counted by node.
 func awaitEndpoints(t *testing.T, p *plane, service string, is func(ready map[string]int) bool) {
 	t.Helper()
 	await(t, "endpoints of "+service, func(ctx context.Context) bool {

@@ -25,9 +25,9 @@ const (
 	perMove   = 2 // writes that are acknowledged between two moves
 )
 
-// checkMoving keeps both nodes under writes. It moves an informer between them,
-// which must end with the last state of every object, and lets a client go from
-// one to the other with what it has read, whose every success must count.
+// checkMoving writes to both nodes continuously. An informer that moves between them must end with
+// the last state of every object. A client that reads on one node and writes on the other must not
+// lose a successful update.
 func checkMoving(t *testing.T, nodes []*node) {
 	relay := startRelay(t, nodes[0])
 	objects := informer(t, relay.config())
@@ -86,8 +86,7 @@ func informer(t *testing.T, config *rest.Config) cache.Store {
 	return objects
 }
 
-// writeOn writes a key again and again, and deletes it at times, and returns
-// what it holds in the end: "" for nothing.
+// writeOn repeatedly writes and sometimes deletes a key. It returns the final value, or "".
 func writeOn(ctx context.Context, t *testing.T, client kubernetes.Interface, key int, written *atomic.Int64) string {
 	things := client.CoreV1().ConfigMaps("default")
 	object := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprint("moved-", key)}}
@@ -115,8 +114,7 @@ func writeOn(ctx context.Context, t *testing.T, client kubernetes.Interface, key
 	return holds
 }
 
-// countOn counts in an object up, each time on the other node, with what the one
-// before gave it, and returns how far.
+// countOn increments a counter in an object, alternating between the nodes, and returns the count.
 func countOn(ctx context.Context, t *testing.T, nodes []*node) int {
 	const name = "counter"
 	object := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: name}, Data: map[string]string{"n": "0"}}

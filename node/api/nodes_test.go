@@ -32,8 +32,8 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// A process can hold one API server, so each node's is one of its own; stores
-// and replication are the test's.
+// A process can run only one API server, so each node's runs in a child process. Stores and
+// replication run in the test process.
 const (
 	serveEnv   = "MOOT_TEST_SERVE"    // a node, in JSON
 	noGuardEnv = "MOOT_TEST_NO_GUARD" // to see the tests fail

@@ -8,8 +8,8 @@ import (
 	"k8s.io/kubernetes/pkg/kubeapiserver/options"
 )
 
-// probePaths are answered without credentials: load balancers probe them, and
-// have none. RBAC's default roles allow everybody to read them.
+// probePaths need no credentials, because load balancers probe them without any. RBAC's default
+// roles allow everybody to read them.
 func probePaths() []string { return []string{"/healthz", "/livez", "/readyz", "/version"} }
 
 // decidesAnonymous reports whether the user's arguments say which anonymous
@@ -18,8 +18,8 @@ func decidesAnonymous(auth *options.BuiltInAuthenticationOptions) bool {
 	return auth.Anonymous.FlagsSet || auth.AuthenticationConfigFile != ""
 }
 
-// openProbes lets requests without credentials through to the probe paths, and
-// to nothing else. Credentials that are wrong stay an error there, too.
+// openProbes allows anonymous requests to the probe paths only. Invalid credentials are still
+// rejected there.
 func openProbes(config *genericapiserver.Config) {
 	conditions := make([]apiserver.AnonymousAuthCondition, 0, len(probePaths()))
 	for _, path := range probePaths() {

@@ -17,8 +17,8 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// checkPorts holds a node not to give out a port that a Service of another node
-// has, and to give it out once that is gone.
+// checkPorts checks that a node does not allocate a port that another node's Service uses, until
+// that Service is deleted.
 func checkPorts(t *testing.T, nodes []*node) {
 	bitmap := func(n *node) (value []byte) {
 		await(t, "bitmap of ports", func(ctx context.Context) bool {
@@ -50,9 +50,9 @@ func checkPorts(t *testing.T, nodes []*node) {
 	})
 }
 
-// checkAddress takes the address object of a Service away; the leader makes it
-// again once it sees the Service change after that. A look that comes before the
-// delete has reached its cache finds nothing to do, so the Service changes again.
+// checkAddress deletes a Service's IPAddress object. The leader recreates it at the next change of
+// the Service. The test changes the Service repeatedly, because the leader's cache may not have
+// seen the delete yet.
 func checkAddress(t *testing.T, p *plane) {
 	t.Helper()
 	services, addresses := p.client.CoreV1().Services("default"), p.client.NetworkingV1().IPAddresses()

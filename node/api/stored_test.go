@@ -32,8 +32,8 @@ func (p *plane) stored(t *testing.T, prefix string) map[string][]byte {
 	return values
 }
 
-// checkStoredJSON holds every value that the API server has stored to what the
-// merge needs: JSON that says what it is.
+// checkStoredJSON checks that every stored value is JSON that includes its kind, as the merge
+// requires.
 func checkStoredJSON(t *testing.T, p *plane) {
 	t.Helper()
 	_, err := p.client.EventsV1().Events("default").Create(t.Context(), &eventsv1.Event{
@@ -97,8 +97,7 @@ func checkProtobufIsRead(t *testing.T, p *plane) {
 	}
 }
 
-// checkSharedUIDs holds all that is stored to the rule of who gets a UID that
-// every node would give.
+// checkSharedUIDs checks that exactly the right stored objects have a shared UID.
 func checkSharedUIDs(t *testing.T, p *plane) {
 	t.Helper()
 	const shared, own = '8', '4' // versions of UUIDs
@@ -134,8 +133,7 @@ func checkSharedUIDs(t *testing.T, p *plane) {
 	}
 }
 
-// checkMadeAgain holds an object with a shared UID to get another when it is
-// deleted and made again.
+// checkMadeAgain checks that an object with a shared UID gets another UID when it is recreated.
 func checkMadeAgain(t *testing.T, p *plane) {
 	t.Helper()
 	const address = "10.43.77.77"

@@ -64,7 +64,7 @@ type plane struct {
 
 func startPlane(t *testing.T) *plane {
 	t.Helper()
-	klog.SetSlogLogger(slog.New(slog.DiscardHandler)) // upstream says much when a term is cut
+	klog.SetSlogLogger(slog.New(slog.DiscardHandler)) // upstream logs a lot when a term ends
 	transport.CertCallbackRefreshDuration = time.Second
 	p := &plane{dir: t.TempDir(), port: int(loopback.Addr(t).Port())}
 	p.keys = p.issue(t)

@@ -5,7 +5,7 @@ import (
 	basecompatibility "k8s.io/component-base/compatibility"
 )
 
-// Minor is the minor version of Kubernetes in this program.
+// Minor returns the minor version of Kubernetes in this binary.
 func Minor() int {
 	version := compatibility.DefaultComponentGlobalsRegistry.EffectiveVersionFor(basecompatibility.DefaultKubeComponent)
 	return int(version.BinaryVersion().Minor()) //nolint:gosec // some dozens

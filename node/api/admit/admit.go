@@ -1,8 +1,8 @@
-// Package admit applies partition policies in the API server, as an admission plugin.
+// Package admit is the admission plugin for partition policies.
 //
-// It refuses invalid annotations, notes on each new pod the policy that it inherits, and keeps a
-// side that is not primary from deciding about workloads that must not run twice. Such a side
-// then has no decision that could win a merge.
+// It rejects invalid annotations and stores the inherited policy on each new pod. On a side that is
+// not primary, it rejects decisions about workloads that must not run twice, so that no such
+// decision can win a later merge.
 //
 // It has no goroutines. A request may wait some seconds while the primary component changes.
 package admit
@@ -27,7 +27,8 @@ type Config struct {
 	Client    kubernetes.Interface
 	Informers informers.SharedInformerFactory // not started yet
 	Owners    partition.Lookup
-	// Confirm returns nil if this side is primary, or says why it is not. Nil: it always is.
+	// Confirm returns nil if this side is primary, or else the reason. If Confirm is nil, the side
+	// is always primary.
 	Confirm func(context.Context) error
 }
 
@@ -49,7 +50,7 @@ func New(cfg Config) *Plugin {
 	}
 }
 
-// Admit notes on a pod what it inherits. Afterwards only the leader changes that, through the
+// Admit stores the inherited policy on a new pod. Later only the leader changes it, through the
 // pod's status.
 func (p *Plugin) Admit(ctx context.Context, a admission.Attributes, _ admission.ObjectInterfaces) error {
 	pod, ok := a.GetObject().(*core.Pod)
@@ -70,7 +71,7 @@ func (p *Plugin) Admit(ctx context.Context, a admission.Attributes, _ admission.
 	return nil
 }
 
-// inherit does not fail: the pod may be the one that its owner's webhook needs.
+// inherit only logs errors, because the owner's webhook may need this very pod.
 func (p *Plugin) inherit(ctx context.Context, object metav1.Object) partition.Policy {
 	policy, err := partition.Inherit(ctx, object, p.lookup)
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/mootkube/moot/sched/partition"
 )
 
-// checkAnnotations lets an invalid value pass that the object has already: an older version
-// may have stored it.
+// checkAnnotations rejects invalid annotations. It allows an invalid value that the object already
+// has, because an older version may have stored it.
 func checkAnnotations(a admission.Attributes) error {
 	invalid := invalidAnnotations(a.GetObject())
 	if len(invalid) == 0 {

@@ -35,16 +35,16 @@ func (p *Plugin) needsPrimary(ctx context.Context, a admission.Attributes) bool 
 	byJobs := who == controllerPrefix+"job-controller" || who == controllerPrefix+"cronjob-controller"
 	switch o := object.(type) {
 	case *core.Pod:
-		return isOnce(o) && (creates || isProgram(who) && disrupts(a, o))
+		return isOnce(o) && (creates || isController(who) && disrupts(a, o))
 	case *core.Binding:
 		return p.isOncePod(ctx, a.GetNamespace(), o.Name)
 	case *policy.Eviction:
-		return isProgram(who) && p.isOncePod(ctx, a.GetNamespace(), o.Name)
-	case *batch.Job: // else it would fail for good because the fence stopped its pods
+		return isController(who) && p.isOncePod(ctx, a.GetNamespace(), o.Name)
+	case *batch.Job: // otherwise it would fail for good when the fence stops its pods
 		return byJobs && p.isOnceWorkload(ctx, o, &o.Spec.Template)
 	case *batch.CronJob:
 		return byJobs && p.isOnceWorkload(ctx, o, &o.Spec.JobTemplate.Spec.Template, &o.Spec.JobTemplate)
-	case *core.PersistentVolumeClaim: // of two with one name, a merge keeps the older
+	case *core.PersistentVolumeClaim: // a merge keeps the older of two claims with the same name
 		return creates && who == controllerPrefix+"statefulset-controller" && p.isOnceClaim(ctx, o)
 	case *storage.VolumeAttachment:
 		return creates && p.attachesToOnce(o)
@@ -54,9 +54,9 @@ func (p *Plugin) needsPrimary(ctx context.Context, a admission.Attributes) bool 
 	return false
 }
 
-// isProgram reports whether a user acts by its own view of the cluster. The garbage collector and
-// the namespace controller only finish what a person has begun.
-func isProgram(name string) bool {
+// isController reports whether a user is a controller that acts on its own view of the cluster. The
+// garbage collector and the namespace controller only finish what a person has begun.
+func isController(name string) bool {
 	switch name {
 	case controllerPrefix + "generic-garbage-collector", controllerPrefix + "namespace-controller":
 		return false
@@ -66,7 +66,7 @@ func isProgram(name string) bool {
 	return strings.HasPrefix(name, serviceaccount.ServiceAccountUsernamePrefix)
 }
 
-// disrupts reports whether a request deletes a pod or announces that.
+// disrupts reports whether a request deletes a pod or sets its DisruptionTarget condition.
 func disrupts(a admission.Attributes, pod *core.Pod) bool {
 	isTarget := func(c core.PodCondition) bool {
 		return c.Type == core.DisruptionTarget && c.Status == core.ConditionTrue
@@ -81,7 +81,7 @@ func isOnce(pod *core.Pod) bool {
 	return partition.OfMeta(pod, hasClaims) == partition.Once
 }
 
-// isOncePod is false for a pod that cannot be read: the request will fail by itself.
+// isOncePod returns false for a pod that cannot be read, because the request will fail anyway.
 func (p *Plugin) isOncePod(ctx context.Context, namespace, name string) bool {
 	pod, err := p.pods.Pods(namespace).Get(name)
 	if err != nil {
@@ -90,7 +90,8 @@ func (p *Plugin) isOncePod(ctx context.Context, namespace, name string) bool {
 	return err == nil && partition.Of(pod) == partition.Once
 }
 
-// isOnceWorkload is for kinds whose default is once. The innermost template comes first.
+// isOnceWorkload reports whether a workload whose default policy is once has that policy. Pass the
+// innermost template first.
 func (p *Plugin) isOnceWorkload(ctx context.Context, workload metav1.Object, templates ...metav1.Object) bool {
 	for _, object := range append(templates, workload) {
 		if chosen := partition.Annotated(object); chosen != "" {

@@ -1,4 +1,3 @@
-// Package mergetest puts what gossip/crdt makes of concurrent changes through
-// Kubernetes' own validation. It holds tests only: gossip/crdt itself knows
-// nothing of Kubernetes.
+// Package mergetest checks that the objects which gossip/crdt merges pass Kubernetes' validation.
+// It contains only tests. They are here because gossip/crdt must not import Kubernetes.
 package mergetest

@@ -16,8 +16,8 @@ import (
 	metricsserver "sigs.k8s.io/metrics-server/pkg/api"
 )
 
-// List adds the group to the list of groups that older clients read. That one has the
-// groups of APIServices alone. The aggregated list, which others ask for, has it already.
+// List adds metrics.k8s.io to the legacy discovery list at /apis, which contains only groups with
+// an APIService. Aggregated discovery, which newer clients use, has the group already.
 func List(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet || strings.TrimSuffix(r.URL.Path, "/") != "/apis" || strings.Contains(r.Header.Get("Accept"), "as=APIGroupDiscoveryList") {

@@ -9,8 +9,8 @@ import (
 	"k8s.io/client-go/tools/cache"
 )
 
-// podLister gives the pods that the API server holds anyway the form that the metrics
-// server's resources read.
+// podLister adapts the API server's pod cache to the interface that the metrics server's code
+// expects.
 type podLister struct{ pods listers.PodLister }
 
 var _ cache.GenericLister = podLister{}
@@ -23,7 +23,7 @@ func (l podLister) List(selector labels.Selector) ([]runtime.Object, error) {
 // Get finds none: pods are in namespaces.
 func (l podLister) Get(name string) (runtime.Object, error) { return l.ByNamespace("").Get(name) }
 
-// ByNamespace narrows it to a namespace, or to none for "".
+// ByNamespace returns a lister for one namespace, or for all if namespace is "".
 func (l podLister) ByNamespace(namespace string) cache.GenericNamespaceLister {
 	return namespaceLister{l.pods.Pods(namespace)}
 }

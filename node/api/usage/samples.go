@@ -23,33 +23,32 @@ import (
 )
 
 const (
-	// fresh is for how long answers are given again. Kubelets look every ten seconds.
-	fresh = 10 * time.Second
-	// askWithin bounds the time that the leader has to answer, and kubeletWithin that of the
-	// kubelets which it asks for that.
+	// maxAge is how long a sample is cached. Kubelets measure every ten seconds.
+	maxAge = 10 * time.Second
+	// Timeouts of a request to the leader, and of the leader's requests to the kubelets.
 	askWithin     = 3 * time.Second
 	kubeletWithin = 2 * time.Second
-	// askedAtOnce bounds how many kubelets are asked at the same time.
+	// askedAtOnce limits the concurrent requests to kubelets.
 	askedAtOnce = 32
 )
 
-// samples answers with what the kubelets said last.
+// samples serves the latest metrics of the kubelets.
 type samples struct {
 	cfg  Config
 	self rest.Interface // this node's API
 
-	asking singleflight.Group // requests that come together share an answer, or a failure
-	last   *sample            // is for whoever asks
+	asking singleflight.Group // concurrent requests share one result
+	last   *sample            // accessed only inside asking
 }
 
-// sample is what all nodes and pods used at one time.
+// sample is the resource usage of all nodes and pods at one time.
 type sample struct {
 	at    time.Time
 	nodes map[string]metrics.NodeMetrics
 	pods  map[types.NamespacedName]metrics.PodMetrics
 }
 
-// GetNodeMetrics tells what nodes use; it leaves out those that do not say.
+// GetNodeMetrics returns the usage of nodes. It omits nodes without metrics.
 func (s *samples) GetNodeMetrics(nodes ...*corev1.Node) ([]metrics.NodeMetrics, error) {
 	now, err := s.now()
 	if err != nil {
@@ -65,7 +64,7 @@ func (s *samples) GetNodeMetrics(nodes ...*corev1.Node) ([]metrics.NodeMetrics, 
 	return out, nil
 }
 
-// GetPodMetrics tells what pods use; it leaves out those that are not known yet.
+// GetPodMetrics returns the usage of pods. It omits pods without metrics.
 func (s *samples) GetPodMetrics(pods ...*metav1.PartialObjectMetadata) ([]metrics.PodMetrics, error) {
 	now, err := s.now()
 	if err != nil {
@@ -81,10 +80,10 @@ func (s *samples) GetPodMetrics(pods ...*metav1.PartialObjectMetadata) ([]metric
 	return out, nil
 }
 
-// now returns a sample that is fresh.
+// now returns a sample that is not older than maxAge.
 func (s *samples) now() (*sample, error) {
 	now, err, _ := s.asking.Do("", func() (any, error) {
-		if s.last != nil && time.Since(s.last.at) < fresh {
+		if s.last != nil && time.Since(s.last.at) < maxAge {
 			return s.last, nil
 		}
 		took, err := s.ask()
@@ -106,12 +105,12 @@ func (s *samples) ask() (*sample, error) {
 		if err == nil {
 			return took, nil
 		}
-		klog.V(2).InfoS("The leader does not tell what nodes and pods use: this node asks their kubelets", "err", err)
+		klog.V(2).InfoS("Cannot get resource metrics from the leader; querying the kubelets", "err", err)
 	}
 	return s.askKubelets()
 }
 
-// askLeader takes over what the leader knows.
+// askLeader fetches the leader's sample.
 func askLeader(api *rest.Config) (*sample, error) {
 	c, err := client.NewForConfig(api)
 	if err != nil {
@@ -149,7 +148,7 @@ func newSample() *sample {
 	return &sample{at: time.Now(), nodes: map[string]metrics.NodeMetrics{}, pods: map[types.NamespacedName]metrics.PodMetrics{}}
 }
 
-// askKubelets asks those of all nodes that answer. It fails when none does.
+// askKubelets queries the kubelets of all reachable nodes. It fails only if none answers.
 func (s *samples) askKubelets() (*sample, error) {
 	nodes, err := s.cfg.Nodes.List(labels.Everything())
 	if err != nil {
@@ -176,12 +175,12 @@ func (s *samples) askKubelets() (*sample, error) {
 			return nil
 		})
 	}
-	_ = group.Wait() // what fails is noted
+	_ = group.Wait() // errors are collected in failed
 	if err := errors.Join(failed...); err != nil {
 		if len(out.nodes) == 0 {
 			return nil, err
 		}
-		klog.V(2).InfoS("Some nodes do not tell what they use", "err", err)
+		klog.V(2).InfoS("Cannot get resource metrics from some nodes", "err", err)
 	}
 	return out, nil
 }
@@ -192,16 +191,16 @@ func (s *samples) askKubelet(node string) (*stats.Summary, error) {
 	data, err := s.self.Get().Resource("nodes").Name(node).SubResource("proxy").Suffix("stats/summary").
 		Param("only_cpu_and_memory", "true").DoRaw(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("ask the kubelet of %s what it uses: %w", node, err)
+		return nil, fmt.Errorf("get resource metrics from the kubelet of %s: %w", node, err)
 	}
 	var summary stats.Summary
 	if err := json.Unmarshal(data, &summary); err != nil {
-		return nil, fmt.Errorf("read what %s uses: %w", node, err)
+		return nil, fmt.Errorf("decode resource metrics of %s: %w", node, err)
 	}
 	return &summary, nil
 }
 
-// isLost reports whether nothing is heard of the node.
+// isLost reports whether the node's Ready condition is Unknown.
 func isLost(node *corev1.Node) bool {
 	for _, c := range node.Status.Conditions {
 		if c.Type == corev1.NodeReady {

@@ -11,10 +11,10 @@ import (
 	"k8s.io/metrics/pkg/apis/metrics"
 )
 
-// window is the time over which kubelets measure the use of processors.
+// window is the interval over which kubelets measure CPU usage.
 const window = 10 * time.Second
 
-// add takes in what a kubelet says of its node and pods.
+// add adds a kubelet's summary of its node and pods.
 func (s *sample) add(summary *stats.Summary) {
 	if use, at, ok := read(summary.Node.CPU, summary.Node.Memory); ok {
 		s.nodes[summary.Node.NodeName] = metrics.NodeMetrics{Timestamp: at, Window: metav1.Duration{Duration: window}, Usage: use}
@@ -26,12 +26,13 @@ func (s *sample) add(summary *stats.Summary) {
 	}
 }
 
-// readPod fails while the use of a container is not known: the pod's would be too low.
+// readPod returns false if a container's usage is unknown, because the pod's total would be too
+// low.
 func readPod(pod stats.PodStats) (metrics.PodMetrics, bool) {
 	m := metrics.PodMetrics{Window: metav1.Duration{Duration: window}}
 	for _, c := range pod.Containers {
 		use, at, ok := read(c.CPU, c.Memory)
-		if !ok || *c.CPU.UsageNanoCores == 0 && at.Sub(c.StartTime.Time) < 2*window { // it was looked at once
+		if !ok || *c.CPU.UsageNanoCores == 0 && at.Sub(c.StartTime.Time) < 2*window { // measured only once so far
 			return m, false
 		}
 		if m.Timestamp.IsZero() || at.Before(&m.Timestamp) {

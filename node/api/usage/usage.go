@@ -1,13 +1,12 @@
-// Package usage has the API server tell what nodes and pods use: metrics.k8s.io, which
-// `kubectl top` and the HorizontalPodAutoscaler ask, without a metrics server.
+// Package usage serves metrics.k8s.io from the API server, so that `kubectl top` and the
+// HorizontalPodAutoscaler work without a metrics server.
 //
-// Nothing runs while nobody asks. A request has the kubelets of all nodes asked, unless
-// that was done a moment ago. So that not every node asks every other, those that do not
-// lead take the answers from the leader. Kubelets know rates by themselves, so a new
-// leader tells the same as the last one at once.
+// Nothing runs in the background. A request queries the kubelets of all nodes, unless a recent
+// result is cached. Followers fetch the result from the leader, so that not every node queries
+// every other. Kubelets compute rates themselves, so a new leader has correct values at once.
 //
-// No APIService is stored for the group. When a metrics server is installed, its own
-// APIService has the requests go there; when it is removed, they come back here.
+// No APIService is stored for the group. If a metrics server is installed, its APIService takes
+// precedence until it is removed.
 package usage
 
 import (
@@ -25,30 +24,29 @@ import (
 type Config struct {
 	Nodes corev1.NodeLister
 	Pods  corev1.PodLister
-	// Self is this node's API, which leads to the kubelets.
+	// Self connects to this node's API server, which proxies requests to the kubelets.
 	Self *rest.Config
-	// Leader returns the API of the member that asks the kubelets for all, nil when that
-	// is this node.
+	// Leader returns the connection to the leader's API server, or nil if this node is the leader.
 	Leader func() *rest.Config
 }
 
-// Install has server serve the group.
+// Install adds the API group to server.
 func Install(server *genericapiserver.GenericAPIServer, cfg Config) error {
 	self, err := kubernetes.NewForConfig(cfg.Self)
 	if err != nil {
-		return fmt.Errorf("serve what nodes and pods use: %w", err)
+		return fmt.Errorf("serve resource metrics: %w", err)
 	}
 	s := &samples{cfg: cfg, self: self.CoreV1().RESTClient()}
 	if err := preferServed(); err != nil {
-		return fmt.Errorf("serve what nodes and pods use: %w", err)
+		return fmt.Errorf("serve resource metrics: %w", err)
 	}
 	if err := metricsserver.Install(s, podLister{cfg.Pods}, cfg.Nodes, server, nil); err != nil {
-		return fmt.Errorf("serve what nodes and pods use: %w", err)
+		return fmt.Errorf("serve resource metrics: %w", err)
 	}
 	return nil
 }
 
-// preferServed has discovery name the version that is served: the scheme has a later one, too.
+// preferServed makes discovery prefer the served version. The scheme also has a later one.
 func preferServed() error {
 	return metricsserver.Scheme.SetVersionPriority(v1beta1.SchemeGroupVersion)
 }

@@ -38,8 +38,8 @@ func (k *kept) Create(_ context.Context, _ string, obj, _ runtime.Object, _ uint
 	return nil
 }
 
-// maker is a node of a cluster, as far as UIDs go.
-type maker struct {
+// creator is a cluster node, reduced to its UID assignment.
+type creator struct {
 	cluster, namespace string
 	past               map[string]string
 	by                 string
@@ -48,7 +48,7 @@ type maker struct {
 
 const random = types.UID("given by upstream")
 
-func (m maker) create(t *testing.T, resource schema.GroupResource, key string, obj runtime.Object) types.UID {
+func (m creator) create(t *testing.T, resource schema.GroupResource, key string, obj runtime.Object) types.UID {
 	t.Helper()
 	namespaces := cache.NewIndexer(cache.MetaNamespaceKeyFunc, cache.Indexers{})
 	if err := namespaces.Add(&corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: "a", UID: types.UID(m.namespace)}}); err != nil {
@@ -94,12 +94,12 @@ func TestSharedUIDs(t *testing.T) {
 			OwnerReferences: []metav1.OwnerReference{{Kind: kind, UID: types.UID(uid), Controller: &yes}},
 		}
 	}
-	self := maker{cluster: "c", namespace: "ns", by: "system:serviceaccount:kube-system:any"}
-	server := maker{cluster: "c", namespace: "ns", by: user.APIServerUser}
-	leader := maker{cluster: "c", namespace: "ns", by: "moot:leader", groups: []string{pki.GroupLeader}}
+	self := creator{cluster: "c", namespace: "ns", by: "system:serviceaccount:kube-system:any"}
+	server := creator{cluster: "c", namespace: "ns", by: user.APIServerUser}
+	leader := creator{cluster: "c", namespace: "ns", by: "moot:leader", groups: []string{pki.GroupLeader}}
 	of := func(name string) metav1.ObjectMeta { return metav1.ObjectMeta{Name: name, Namespace: "a"} }
 	for _, c := range []struct {
-		by       maker
+		by       creator
 		resource string
 		object   func() runtime.Object
 		shared   bool
@@ -121,7 +121,7 @@ func TestSharedUIDs(t *testing.T) {
 		{server, "services", func() runtime.Object { return &core.Service{ObjectMeta: of("kubernetes")} }, true},
 		{leader, "endpoints", func() runtime.Object { return &core.Endpoints{ObjectMeta: of("kubernetes")} }, true},
 		{self, "endpoints", func() runtime.Object { return &core.Endpoints{ObjectMeta: of("kubernetes")} }, false},
-		{maker{namespace: "ns", by: user.APIServerUser}, "services", func() runtime.Object { return &core.Service{ObjectMeta: of("kubernetes")} }, false},
+		{creator{namespace: "ns", by: user.APIServerUser}, "services", func() runtime.Object { return &core.Service{ObjectMeta: of("kubernetes")} }, false},
 	} {
 		resource := schema.ParseGroupResource(c.resource)
 		key := "/" + resource.Resource + "/a/x"
@@ -167,7 +167,7 @@ func TestSharedUIDsDiffer(t *testing.T) {
 		return &core.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Name: "default", Namespace: "a"}}
 	}
 	system := func() runtime.Object { return &core.Namespace{ObjectMeta: metav1.ObjectMeta{Name: "kube-system"}} }
-	m := maker{cluster: "c", namespace: "ns", by: user.APIServerUser}
+	m := creator{cluster: "c", namespace: "ns", by: user.APIServerUser}
 	other, recreated := m, m
 	other.cluster, recreated.namespace = "c2", "ns2"
 	sets, history := schema.GroupResource{Group: "apps", Resource: "replicasets"}, schema.GroupResource{Group: "apps", Resource: "controllerrevisions"}

@@ -16,45 +16,45 @@ func revision(node crdt.NodeNumber, second int) crdt.Revision {
 	return crdt.RevisionAt(time.Date(2026, 11, 24, 0, 0, second, 0, time.UTC), node)
 }
 
-func TestFindPlace(t *testing.T) {
+func TestDecideVersion(t *testing.T) {
 	newest := revision(7, 30)
 	const exact, notOlder = "&resourceVersionMatch=Exact", "&resourceVersionMatch=NotOlderThan"
 	// What is asked for with a foreign version; with any other it is served.
 	for _, c := range []struct {
 		verbs []string
 		query string // R: the version
-		want  ruling
+		want  action
 	}{
-		{[]string{"get"}, "resourceVersion=R", servedFresh},
-		{[]string{"get"}, "resourceVersion=R&watch=true", servedFresh}, // of one object by name
-		{[]string{"list", "deletecollection"}, "resourceVersion=R", servedFresh},
-		{[]string{"list", "deletecollection"}, "resourceVersion=R" + notOlder, servedFresh},
-		{[]string{"list", "deletecollection"}, "resourceVersion=R&limit=5" + notOlder, servedFresh},
-		{[]string{"list", "deletecollection"}, "resourceVersion=R&limit=0", servedFresh},
+		{[]string{"get"}, "resourceVersion=R", serveNewest},
+		{[]string{"get"}, "resourceVersion=R&watch=true", serveNewest}, // of one object by name
+		{[]string{"list", "deletecollection"}, "resourceVersion=R", serveNewest},
+		{[]string{"list", "deletecollection"}, "resourceVersion=R" + notOlder, serveNewest},
+		{[]string{"list", "deletecollection"}, "resourceVersion=R&limit=5" + notOlder, serveNewest},
+		{[]string{"list", "deletecollection"}, "resourceVersion=R&limit=0", serveNewest},
 		{[]string{"list", "deletecollection"}, "resourceVersion=R&limit=5", expiredList},
 		{[]string{"list", "deletecollection"}, "resourceVersion=R" + exact, expiredList},
 		{[]string{"list", "deletecollection"}, "resourceVersion=R&limit=5" + exact, expiredList},
-		{[]string{"list"}, "resourceVersion=R&fieldSelector=metadata.name%3Dx", servedFresh},
+		{[]string{"list"}, "resourceVersion=R&fieldSelector=metadata.name%3Dx", serveNewest},
 		{[]string{"watch"}, "watch=true&resourceVersion=R", expiredWatch},
 		{[]string{"watch"}, "resourceVersion=R", expiredWatch}, // /watch/ in the path
 		{[]string{"watch"}, "watch=true&resourceVersion=R&allowWatchBookmarks=true", expiredWatch},
 		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=false" + notOlder, expiredWatch},
-		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true" + notOlder, servedFresh},
-		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true&allowWatchBookmarks=true" + notOlder, servedFresh},
+		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true" + notOlder, serveNewest},
+		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true&allowWatchBookmarks=true" + notOlder, serveNewest},
 		// Not valid: upstream says so.
-		{[]string{"list", "deletecollection"}, "resourceVersion=R&resourceVersionMatch=Newest", served},
-		{[]string{"list"}, "resourceVersion=R&sendInitialEvents=true" + notOlder, served},
-		{[]string{"list"}, "resourceVersion=R&limit=some", served},
-		{[]string{"watch"}, "watch=true&resourceVersion=R" + notOlder, served},
-		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true" + exact, served},
-		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true", served},
-		{[]string{"get", "list", "watch", "deletecollection"}, "resourceVersion=xR", served},
-		{[]string{"get", "list", "watch", "deletecollection"}, "resourceVersion=-R", served},
-		{[]string{"get", "list", "watch", "deletecollection"}, "resourceVersion=", served},
-		{[]string{"get", "list", "watch", "deletecollection"}, "fieldManager=x", served},
+		{[]string{"list", "deletecollection"}, "resourceVersion=R&resourceVersionMatch=Newest", passThrough},
+		{[]string{"list"}, "resourceVersion=R&sendInitialEvents=true" + notOlder, passThrough},
+		{[]string{"list"}, "resourceVersion=R&limit=some", passThrough},
+		{[]string{"watch"}, "watch=true&resourceVersion=R" + notOlder, passThrough},
+		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true" + exact, passThrough},
+		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true", passThrough},
+		{[]string{"get", "list", "watch", "deletecollection"}, "resourceVersion=xR", passThrough},
+		{[]string{"get", "list", "watch", "deletecollection"}, "resourceVersion=-R", passThrough},
+		{[]string{"get", "list", "watch", "deletecollection"}, "resourceVersion=", passThrough},
+		{[]string{"get", "list", "watch", "deletecollection"}, "fieldManager=x", passThrough},
 		// The first of several counts.
 		{[]string{"list"}, "resourceVersion=R&resourceVersion=1" + exact, expiredList},
-		{[]string{"list"}, "resourceVersion=0&resourceVersion=R", served},
+		{[]string{"list"}, "resourceVersion=0&resourceVersion=R", passThrough},
 	} {
 		for _, verb := range c.verbs {
 			for version, isForeign := range map[string]bool{
@@ -74,12 +74,12 @@ func TestFindPlace(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				want := served
+				want := passThrough
 				if isForeign {
 					want = c.want
 				}
-				if got := findPlace(verb, query, after(newest)); got.ruling != want {
-					t.Errorf("%s %s with %s: %v, want %v", verb, c.query, version, got.ruling, want)
+				if got := decideVersion(verb, query, after(newest)); got.action != want {
+					t.Errorf("%s %s with %s: %v, want %v", verb, c.query, version, got.action, want)
 				}
 			}
 		}
@@ -98,7 +98,7 @@ func replaceR(query, version string) string {
 	return string(out)
 }
 
-func TestFindToken(t *testing.T) {
+func TestDecideToken(t *testing.T) {
 	newest := revision(7, 30)
 	token := func(r int64) string {
 		token, err := storage.EncodeContinue("/pods/default/web\x00", "/pods/", r)
@@ -111,31 +111,31 @@ func TestFindToken(t *testing.T) {
 	foreign := token(int64(revision(8, 0)))
 	for name, c := range map[string]struct {
 		token, more string
-		want        ruling
+		want        action
 	}{
-		"own":                  {token(int64(revision(7, 0))), "", served},
-		"own, newest":          {token(int64(newest)), "&limit=5", served},
+		"own":                  {token(int64(revision(7, 0))), "", passThrough},
+		"own, newest":          {token(int64(newest)), "&limit=5", passThrough},
 		"own, lost":            {token(int64(revision(7, 31))), "", expiredToken},
 		"foreign":              {foreign, "&limit=5", expiredToken},
 		"foreign, any version": {foreign, "&resourceVersion=0", expiredToken},
-		"newest state":         {token(newestState), "", served},
-		"with a version":       {foreign, fmt.Sprintf("&resourceVersion=%d", revision(8, 0)), served}, // not valid
-		"with a match":         {foreign, "&resourceVersion=5&resourceVersionMatch=Exact", served},    // not valid
-		"no base64":            {"%%%", "", served},
-		"no JSON":              {raw("x"), "", served},
-		"other version":        {raw(`{"v":"v2","rv":5,"start":"a"}`), "", served},
-		"no start":             {raw(`{"v":"meta.k8s.io/v1","rv":5}`), "", served},
+		"newest state":         {token(newestState), "", passThrough},
+		"with a version":       {foreign, fmt.Sprintf("&resourceVersion=%d", revision(8, 0)), passThrough}, // not valid
+		"with a match":         {foreign, "&resourceVersion=5&resourceVersionMatch=Exact", passThrough},    // not valid
+		"no base64":            {"%%%", "", passThrough},
+		"no JSON":              {raw("x"), "", passThrough},
+		"other version":        {raw(`{"v":"v2","rv":5,"start":"a"}`), "", passThrough},
+		"no start":             {raw(`{"v":"meta.k8s.io/v1","rv":5}`), "", passThrough},
 	} {
 		for _, verb := range []string{"list", "deletecollection"} {
 			query, err := url.ParseQuery("continue=" + url.QueryEscape(c.token) + c.more)
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := findPlace(verb, query, after(newest))
-			if got.ruling != c.want {
-				t.Errorf("%s, %s: %v, want %v", name, verb, got.ruling, c.want)
+			got := decideVersion(verb, query, after(newest))
+			if got.action != c.want {
+				t.Errorf("%s, %s: %v, want %v", name, verb, got.action, c.want)
 			}
-			if got.ruling != expiredToken {
+			if got.action != expiredToken {
 				continue
 			}
 			key, at, err := storage.DecodeContinue(got.token, "/pods/")

@@ -20,29 +20,28 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// catchUpWithin bounds how long a request that wants a state not older than
-// one of another node waits for this node to have it. Upstream waits as long
-// for a state that is to come.
+// catchUpWithin limits how long a request waits for this node to catch up with another node's
+// resource version. Upstream waits equally long for a future resource version.
 const catchUpWithin = 3 * time.Second
 
-// guard stands before all resources and keeps resource versions of other nodes
-// from being taken for places in this node's history, where they would name
-// the wrong state or one that never comes. Requests for such a place are
-// answered as requests for one that has expired are, which every client knows
-// how to go on from.
+// guard is the resource version filter in front of all resources. A foreign resource version is one
+// that is not from this node's history. Upstream would resolve it to the wrong state, or wait for
+// it forever. The filter answers such a request as expired, which every client can recover from, or
+// serves the newest state where the request allows that.
 //
-// It stands behind authentication and authorisation, so that it tells nothing
-// to those who may not ask. Resource versions in bodies need no guard: they are
-// compared with the object's own, which differs.
+// It runs after authentication and authorization, so it reveals nothing to other callers. Resource
+// versions in request bodies need no filter: they differ from the object's version and cause a
+// conflict.
 type guard struct {
 	newest  func() crdt.Revision
-	holds   func(revision int64) (holds, shared bool) // nil: members share no history
+	holds   func(revision int64) (holds, shared bool) // nil if members share no history
 	catchUp func(context.Context, crdt.Revision)
-	// services tells which groups other servers answer for; it comes last.
+	// services lists the groups that aggregated API servers serve. It is set after the server is
+	// built.
 	services atomic.Pointer[aggregation.APIServiceLister]
 }
 
-// install puts the guard in front of head, the head of the chain of servers.
+// install adds the filter to head, the first server in the delegation chain.
 func (g *guard) install(head *genericapiserver.Config) {
 	around := head.BuildHandlerChainFunc
 	head.BuildHandlerChainFunc = func(resources http.Handler, c *genericapiserver.Config) http.Handler {
@@ -58,37 +57,37 @@ func (g *guard) learnServices(server *aggregator.APIAggregator) {
 func (g *guard) before(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		info, ok := request.RequestInfoFrom(r.Context())
-		if r.URL.RawQuery == "" || !ok || !namesPlaces(info) || g.elsewhere(info) {
+		if r.URL.RawQuery == "" || !ok || !takesResourceVersion(info) || g.isAggregated(info) {
 			next.ServeHTTP(w, r)
 			return
 		}
 		query := r.URL.Query()
-		found := findPlace(info.Verb, query, g.foreign())
-		switch found.ruling {
+		found := decideVersion(info.Verb, query, g.foreign())
+		switch found.action {
 		case expiredList, expiredToken:
 			gv := schema.GroupVersion{Group: info.APIGroup, Version: info.APIVersion}
 			responsewriters.ErrorNegotiated(found.expired(), legacyscheme.Codecs, gv, w, r)
 			return
 		case expiredWatch:
-			// A watch ends with an event in whatever form its client asked
-			// for. Some of upstream's clients try for ever when it is not an
-			// event; the API server writes the right one.
+			// A watch must end with an error event in the client's encoding, or some of upstream's
+			// clients retry forever. Ask for an expired version, so that the API server writes that
+			// event.
 			query.Set("resourceVersion", ancient)
 			r = withQuery(r, query)
-		case servedFresh:
+		case serveNewest:
 			g.wait(r.Context(), found.revision)
 			query.Del("resourceVersion")
-			if info.Verb != "watch" { // where it asks for the initial events
+			if info.Verb != "watch" { // a watch needs it to get the initial events
 				query.Del("resourceVersionMatch")
 			}
 			r = withQuery(r, query)
-		case served:
+		case passThrough:
 		}
 		next.ServeHTTP(w, r)
 	})
 }
 
-// foreign returns what is no place in the history that this node shows.
+// foreign returns the test for resource versions that are not from this node's current history.
 func (g *guard) foreign() foreign {
 	if g.holds != nil {
 		if _, shared := g.holds(0); shared {
@@ -101,8 +100,8 @@ func (g *guard) foreign() foreign {
 	return after(g.newest())
 }
 
-// wait gives this node time to receive what the other node had, lest its
-// client see the past. Behind a cut it is not going to come.
+// wait gives this node time to catch up with the other node, so that the client does not see older
+// data. During a partition it times out.
 func (g *guard) wait(ctx context.Context, to crdt.Revision) {
 	if g.catchUp == nil || to.Node() == g.newest().Node() {
 		return
@@ -112,9 +111,9 @@ func (g *guard) wait(ctx context.Context, to crdt.Revision) {
 	g.catchUp(ctx, to)
 }
 
-// namesPlaces reports whether the API takes resource versions in the query of
-// such a request. What goes on to pods, nodes and services is not ours to read.
-func namesPlaces(info *request.RequestInfo) bool {
+// takesResourceVersion reports whether the request's query may contain a resource version. The
+// queries of requests that are proxied to pods, nodes and Services are not inspected.
+func takesResourceVersion(info *request.RequestInfo) bool {
 	if !info.IsResourceRequest {
 		return false
 	}
@@ -131,8 +130,8 @@ func namesPlaces(info *request.RequestInfo) bool {
 	return false
 }
 
-// elsewhere reports whether another server answers for the request's group.
-func (g *guard) elsewhere(info *request.RequestInfo) bool {
+// isAggregated reports whether an aggregated API server serves the request's group.
+func (g *guard) isAggregated(info *request.RequestInfo) bool {
 	services := g.services.Load()
 	if services == nil || info.APIGroup == "" {
 		return false
@@ -141,18 +140,18 @@ func (g *guard) elsewhere(info *request.RequestInfo) bool {
 	return err == nil && service.Spec.Service != nil
 }
 
-func (p place) expired() error {
-	at := fmt.Sprintf("the resource version %d is not of this node's history but of node %d's", p.revision, p.revision.Node())
-	if p.ruling == expiredList {
+func (p versionDecision) expired() error {
+	at := fmt.Sprintf("the resource version %d is from the history of node %d, not of this node", p.revision, p.revision.Node())
+	if p.action == expiredList {
 		return apierrors.NewResourceExpired(at + ": list without it")
 	}
-	err := apierrors.NewResourceExpired(at + ": list again without the continue token, or go on with the one in this " +
-		"answer, which leaves out and repeats what has changed between the two nodes' states")
+	err := apierrors.NewResourceExpired(at + ": list again without the continue token, or continue with the token in this " +
+		"response, which may skip or repeat objects that differ between the two nodes")
 	err.ErrStatus.Continue = p.token
 	return err
 }
 
-// withQuery is r as if it had been sent with another query.
+// withQuery returns a shallow copy of r with another query.
 func withQuery(r *http.Request, query url.Values) *http.Request {
 	changed, address := *r, *r.URL
 	address.RawQuery = query.Encode()

@@ -11,8 +11,8 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// checkLargeObjects writes objects that etcd takes as protocol buffers and that are
-// much longer in JSON, changes them, and finds that a write of the same is none.
+// checkLargeObjects writes and changes objects that fit into etcd as protocol buffers but are much
+// larger in JSON. It checks that writing an unchanged object is a no-op.
 func checkLargeObjects(t *testing.T, p *plane) {
 	t.Helper()
 	config := rest.CopyConfig(p.admin)

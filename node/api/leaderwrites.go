@@ -19,31 +19,29 @@ import (
 	"k8s.io/kubernetes/pkg/api/legacyscheme"
 )
 
-// leaderPoll is how often a held write looks whether this node leads by now.
+// leaderPoll is how often a blocked write checks whether this node has become the leader.
 const leaderPoll = 200 * time.Millisecond
 
-// errStopped is what becomes of a write that is held when the server stops.
-var errStopped = errors.New("the API server stops before this node leads")
+// errStopped is the error of a write that is still blocked when the server stops.
+var errStopped = errors.New("the API server stopped before this node became the leader")
 
-// leaderWrites lets the controllers inside the API server that need one writer
-// write on the leader only. They run on every node, with informers and
-// discovery that every node needs, and share a client to their own server;
-// this stands in that client.
+// leaderWrites is a filter in the API server's loopback client. Some controllers inside the API
+// server need a single writer. They must still run on every node, because they share hooks with
+// informers and discovery. The filter lets them write only on the leader.
 //
-// Where this node does not lead, a create or an update is held back until it
-// does. By then the leader has mostly done the same, and the write fails as one
-// that came late, which the controllers know: they look again. Nothing is
-// logged and nothing is tried over and over. A delete is refused at once, in
-// the words that say there is nothing to delete: what it was decided on may be
-// just what has not arrived here yet. The informers' resync, every few minutes,
-// brings it up again where it was right.
+// On a follower, a create or update blocks until the node becomes the leader. By then the previous
+// leader has usually made the same write. The late write fails with a conflict, and the controller
+// reads again. This avoids log noise and retry loops.
+//
+// A delete on a follower is answered with "not found" at once, because the controller may only be
+// missing an object that has not been replicated yet. If the delete was right, the informers'
+// resync triggers it again within a few minutes.
 type leaderWrites struct {
 	leads   func() bool
-	stopped <-chan struct{} // the server's end
+	stopped <-chan struct{} // closed when the server stops
 }
 
-// install puts the filter into the clients that the servers of config make
-// from now on.
+// install adds the filter to all loopback clients that are created from config afterwards.
 func (l *leaderWrites) install(config *app.Config) {
 	loopback := rest.CopyConfig(config.KubeAPIs.ControlPlane.Generic.LoopbackClientConfig)
 	loopback.Wrap(func(next http.RoundTripper) http.RoundTripper { return &leaderTransport{next: next, leaderWrites: l} })
@@ -57,7 +55,7 @@ type leaderTransport struct {
 	next http.RoundTripper
 }
 
-// RoundTrip sends r at once, later or not at all.
+// RoundTrip sends r, blocks it or rejects it.
 func (t *leaderTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	write, err := leaderOnly(r)
 	refused := err == nil && write && r.Method == http.MethodDelete && !t.leads()
@@ -97,10 +95,10 @@ func (l *leaderWrites) await(ctx context.Context) error {
 	}
 }
 
-// gone answers a delete as if its object had gone already.
+// gone answers a delete with "not found".
 func gone(r *http.Request) *http.Response {
 	const status = `{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure","reason":"NotFound","code":404,` +
-		`"message":"deletes of this kind are the leader's, and this node does not lead"}`
+		`"message":"only the leader deletes objects of this kind, and this node is not the leader"}`
 	return &http.Response{
 		Status: "404 Not Found", StatusCode: http.StatusNotFound, Proto: r.Proto, ProtoMajor: r.ProtoMajor, ProtoMinor: r.ProtoMinor,
 		Header: http.Header{"Content-Type": {"application/json"}}, Body: io.NopCloser(strings.NewReader(status)),
@@ -108,7 +106,7 @@ func gone(r *http.Request) *http.Response {
 	}
 }
 
-// leaderOnly reports whether r is a write that one node is to make for all.
+// leaderOnly reports whether r is a write that only the leader may make.
 func leaderOnly(r *http.Request) (bool, error) {
 	switch r.Method {
 	case http.MethodPost, http.MethodPut, http.MethodPatch, http.MethodDelete:
@@ -130,9 +128,8 @@ func leaderOnly(r *http.Request) (bool, error) {
 	return false, nil
 }
 
-// leaderOnlyService tells the APIServices that this program brings along, which
-// each node makes and calls available, from those of custom resources and of
-// other servers.
+// leaderOnlyService reports whether r writes the APIService of a custom resource or an aggregated
+// server. Every node creates the built-in APIServices and marks them as available.
 func leaderOnlyService(r *http.Request, path string) (bool, error) {
 	name, _, _ := strings.Cut(path, "/")
 	if name == "" {

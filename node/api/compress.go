@@ -10,8 +10,8 @@ import (
 	"github.com/mootkube/moot/gossip/etcd"
 )
 
-// packer sends large objects to the store compressed: see [etcd.Pack]. The store
-// unpacks them, so what is read needs no change.
+// packer compresses large objects on their way to the store: see [etcd.Pack]. The store
+// decompresses them, so reads need no change.
 type packer struct{ value.Transformer }
 
 // TransformToStorage is called with each value that is written.

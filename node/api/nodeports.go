@@ -23,36 +23,33 @@ import (
 )
 
 const (
-	// serviceRepairHook is upstream's. It repairs addresses, which is for the
-	// leader to do, and ports, in the bitmap that a cluster shares there.
+	// serviceRepairHook is upstream's hook. It repairs IP addresses, which here is the leader's
+	// job, and the node port bitmap, which upstream's API servers share.
 	serviceRepairHook = "start-service-ip-repair-controllers"
-	// portsHook is ours in its place.
+	// portsHook replaces it.
 	portsHook = "moot-service-ports"
 
 	portsKey     = "/ranges/servicenodeports"
-	portsCheck   = 3 * time.Minute  // how often ports are compared unasked
+	portsCheck   = 3 * time.Minute  // resync interval
 	portsRetry   = 5 * time.Second  // after a failure
-	portsIdle    = 3 * time.Second  // a port is given out before its Service is stored
-	portsStartup = 30 * time.Second // how long a start waits for the first comparison
+	portsIdle    = 3 * time.Second  // a port is allocated before its Service is stored
+	portsStartup = 30 * time.Second // how long startup waits for the first sync
 )
 
-// ports keeps the node's bitmap of the node ports in use in step with the
-// Services of the whole cluster. Every API server gives out ports by a bitmap
-// of its own, which knows only what it gave out itself; upstream compares every
-// few minutes, and until then a port that a Service of another node has would
-// be given out again.
+// ports keeps this node's node port bitmap in sync with the Services of the whole cluster. Each API
+// server has a separate bitmap that knows only its own allocations. Upstream repairs it only every
+// few minutes, and until then would allocate a port again that another node has allocated.
 type ports struct {
 	services corelisters.ServiceLister
 	synced   cache.InformerSynced
 	changed  chan struct{}
 	all      utilnet.PortRange
 	stored   *allocatorstorage.Etcd
-	bitmap   *portallocator.PortAllocator // over stored
-	idle     map[int]time.Time            // since when no Service has a port that is given out
+	bitmap   *portallocator.PortAllocator // backed by stored
+	idle     map[int]time.Time            // when an allocated port was first seen without a Service
 }
 
-// newPorts takes the place of upstream's repair. It keeps a connection to the
-// store until it has run.
+// newPorts replaces upstream's repair hook. It opens a connection to the store, which run closes.
 func newPorts(config *app.Config) (*ports, error) {
 	config.KubeAPIs.ControlPlane.Generic.DisabledPostStartHooks.Insert(serviceRepairHook)
 	informer := config.KubeAPIs.ControlPlane.VersionedInformers.Core().V1().Services()
@@ -91,8 +88,8 @@ func (p *ports) signal() {
 	}
 }
 
-// hook starts the work and waits, for a bounded time, for a first success, so
-// that a ready server gives out no port twice.
+// hook starts the sync loop and waits a limited time for its first success, so that a ready server
+// does not allocate a port twice.
 func (p *ports) hook(hook genericapiserver.PostStartHookContext) error {
 	first := make(chan struct{})
 	go p.run(hook, func() { close(first) })
@@ -102,12 +99,12 @@ func (p *ports) hook(hook genericapiserver.PostStartHookContext) error {
 	case <-first:
 	case <-hook.Done():
 	case <-timer.C: // an error would end the process
-		klog.FromContext(hook).Error(nil, "The ports of Services are not compared yet")
+		klog.FromContext(hook).Error(nil, "Node ports are not synced with the Services yet")
 	}
 	return nil
 }
 
-// run compares whenever Services change, until ctx ends. It calls once after
+// run syncs after every change of the Services, until ctx ends. It calls the function once after
 // the first success.
 func (p *ports) run(ctx context.Context, once func()) {
 	defer p.stored.Destroy()
@@ -116,9 +113,9 @@ func (p *ports) run(ctx context.Context, once func()) {
 	}
 	for {
 		next := portsCheck
-		switch err := p.compare(time.Now()); {
+		switch err := p.sync(time.Now()); {
 		case err != nil:
-			klog.FromContext(ctx).Error(err, "The ports of Services cannot be compared")
+			klog.FromContext(ctx).Error(err, "Cannot sync node ports with the Services")
 			next = portsRetry
 		case len(p.idle) > 0:
 			next = portsIdle
@@ -141,10 +138,10 @@ func (p *ports) run(ctx context.Context, once func()) {
 	}
 }
 
-// compare marks what Services have and takes back what none has had for a
-// while.
-func (p *ports) compare(now time.Time) error {
-	given, err := p.given()
+// sync allocates the ports that Services use, and releases ports that have been unused for
+// portsIdle.
+func (p *ports) sync(now time.Time) error {
+	allocated, err := p.allocated()
 	if err != nil {
 		return err
 	}
@@ -155,14 +152,14 @@ func (p *ports) compare(now time.Time) error {
 	used := usedPorts(services)
 	for port := range used {
 		delete(p.idle, port)
-		if given.Has(port) || !p.all.Contains(port) {
+		if allocated.Has(port) || !p.all.Contains(port) {
 			continue
 		}
 		if err := p.bitmap.Allocate(port); err != nil && !errors.Is(err, portallocator.ErrAllocated) {
 			return fmt.Errorf("mark port %d: %w", port, err)
 		}
 	}
-	given.ForEach(func(port int) {
+	allocated.ForEach(func(port int) {
 		if since, known := p.idle[port]; !known && !used.Has(port) {
 			p.idle[port] = now
 		} else if known && now.Sub(since) >= portsIdle {
@@ -171,26 +168,26 @@ func (p *ports) compare(now time.Time) error {
 		}
 	})
 	for port := range p.idle {
-		if !given.Has(port) {
+		if !allocated.Has(port) {
 			delete(p.idle, port)
 		}
 	}
 	return err
 }
 
-// given returns the ports that are given out, by the bitmap as it is stored. It
-// makes one where there is none, or none for this range.
-func (p *ports) given() (*portallocator.PortAllocator, error) {
+// allocated returns the stored bitmap. It creates an empty one if there is none for this port
+// range.
+func (p *ports) allocated() (*portallocator.PortAllocator, error) {
 	snapshot, err := p.stored.Get()
 	if err != nil {
 		return nil, fmt.Errorf("read ports: %w", err)
 	}
 	if snapshot.Range == p.all.String() {
-		given, err := portallocator.NewFromSnapshot(snapshot)
+		allocated, err := portallocator.NewFromSnapshot(snapshot)
 		if err != nil {
 			return nil, fmt.Errorf("read ports: %w", err)
 		}
-		return given, nil
+		return allocated, nil
 	}
 	none, err := portallocator.NewInMemory(p.all)
 	if err == nil {

@@ -19,8 +19,8 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// ask sends a request through g as the chain does and returns the query that
-// the resources behind it see, "" if the guard answered itself.
+// ask sends a request through g. It returns the query that reaches the resources, or "" if the
+// filter answered.
 func ask(t *testing.T, g *guard, method, target string) (query string, answer *httptest.ResponseRecorder) {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), method, target, nil)
@@ -34,7 +34,7 @@ func ask(t *testing.T, g *guard, method, target string) (query string, answer *h
 	return query, answer
 }
 
-func TestGuard(t *testing.T) {
+func TestVersionFilter(t *testing.T) {
 	var waited []crdt.Revision
 	g := &guard{
 		newest:  func() crdt.Revision { return revision(7, 30) },
@@ -65,7 +65,7 @@ func TestGuard(t *testing.T) {
 		{"GET", "/api/v1/namespaces/a/pods/b", "resourceVersion=%d&pretty=1", "pretty=1", true},
 		{"GET", "/apis/apps/v1/namespaces/a/deployments/b/status", "resourceVersion=%d&x=1", "x=1", true},
 		{"GET", "/apis/unknown/v1/things", "resourceVersion=%d&x=1", "x=1", true},
-		// Not ours to read.
+		// Proxied requests are not inspected.
 		{"GET", "/api/v1/namespaces/a/pods/b/proxy/c", "resourceVersion=%d", "resourceVersion=%d", false},
 		{"GET", "/api/v1/namespaces/a/services/b/proxy", "watch=1&resourceVersion=%d", "watch=1&resourceVersion=%d", false},
 		{"GET", "/api/v1/proxy/nodes/a/pods", "watch=1&resourceVersion=%d", "watch=1&resourceVersion=%d", false},
@@ -89,14 +89,14 @@ func TestGuard(t *testing.T) {
 			t.Errorf("%s %s?%s: waited for %v", c.method, c.path, c.query, waited)
 		}
 	}
-	// A revision of its own that it lost will not come from anywhere.
+	// No other node can supply a revision that this node has lost.
 	waited = nil
 	if query, _ := ask(t, g, "GET", fmt.Sprintf("/api/v1/pods?x=1&resourceVersion=%d", revision(7, 31))); query != "x=1" || len(waited) > 0 {
 		t.Errorf("a lost revision: %q goes on, waited for %v", query, waited)
 	}
 }
 
-func TestGuardAnswersExpired(t *testing.T) {
+func TestVersionFilterAnswersExpired(t *testing.T) {
 	g := &guard{newest: func() crdt.Revision { return revision(7, 30) }}
 	query, answer := ask(t, g, "GET", fmt.Sprintf("/apis/apps/v1/deployments?resourceVersionMatch=Exact&resourceVersion=%d", revision(8, 0)))
 	var status metav1.Status

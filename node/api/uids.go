@@ -25,32 +25,30 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// revisionAnnotation counts the rollouts of a Deployment. A ReplicaSet has it
-// from its first moment on.
+// revisionAnnotation counts the rollouts of a Deployment. A ReplicaSet has it from its creation.
 const revisionAnnotation = "deployment.kubernetes.io/revision"
 
-// identities gives objects that several nodes may make at the same time, each
-// without knowing of the others, the same UID on all of them, so that they are
-// one object when the nodes meet: what a controller makes by a name that
-// follows from the owner, and what API servers and leaders make by themselves.
+// identities assigns deterministic UIDs. Several nodes may create the same object independently,
+// for example during a partition. With the same UID, the copies merge into one object. This applies
+// to objects whose name a controller derives from their owner, and to objects that API servers and
+// leaders create on their own.
 //
-// Such a UID is a hash of who makes the object (an owner's UID, or the
-// cluster), the object's key, the maker's count of what it makes under that
-// name, and what this node remembers of objects that had the key before. The
-// last two are the incarnation: an object that is deleted and made again is
-// another. Memory of a key fades some time after a delete that all nodes know
-// of. By then an owner's count is another, or the name is never used again: it
-// has a time in it, or its object is made again at once.
+// The UID is a hash of the creator (an owner's UID, or the cluster), the object's key, the
+// creator's revision number, and this node's memory of earlier objects with that key. The last two
+// identify the incarnation, so a deleted and recreated object gets a new UID. The memory of a key
+// is dropped some time after all nodes have seen the delete. By then the owner's revision has
+// changed, or the name will not be used again: it contains a time, or the object was recreated at
+// once.
 //
-// Pods are never among them: one UID on two kubelets would be two containers'
-// lives under one name.
+// Pods never get such a UID, because two kubelets could then run different containers under one
+// UID.
 type identities struct {
 	cluster    string
 	past       func(key string) []byte
 	namespaces corelisters.NamespaceLister
 }
 
-// decorate puts the identities under the registry of a resource.
+// decorate wraps the storage of a resource so that it assigns shared UIDs.
 func (n *identities) decorate(options *generic.RESTOptions) {
 	resource := options.StorageConfig.GroupResource
 	if !mayShareUID(resource) {
@@ -70,8 +68,7 @@ func (n *identities) decorate(options *generic.RESTOptions) {
 	}
 }
 
-// mayShareUID reports whether objects of a resource may be made with a shared
-// UID at all.
+// mayShareUID reports whether any objects of a resource may get a shared UID.
 func mayShareUID(resource schema.GroupResource) bool {
 	switch resource.Resource {
 	case "pods", "events", "leases":
@@ -91,16 +88,16 @@ type identified struct {
 // Create gives obj its shared UID if it has one.
 func (s *identified) Create(ctx context.Context, key string, obj, out runtime.Object, ttl uint64) error {
 	if object, err := meta.Accessor(obj); err == nil {
-		if maker := s.identities.maker(ctx, s.resource, obj, object); maker != "" {
-			object.SetUID(s.identities.uid(maker, s.prefix+key))
+		if creator := s.identities.creator(ctx, s.resource, obj, object); creator != "" {
+			object.SetUID(s.identities.uid(creator, s.prefix+key))
 		}
 	}
 	return s.Interface.Create(ctx, key, obj, out, ttl)
 }
 
-// maker says on whose behalf obj is made, with the count that the maker keeps
-// of what it makes under one name, or "" if nobody else makes the same.
-func (n *identities) maker(ctx context.Context, resource schema.GroupResource, obj runtime.Object, object metav1.Object) string {
+// creator returns on whose behalf obj is created, including that creator's revision number. It
+// returns "" if no other node would create the same object.
+func (n *identities) creator(ctx context.Context, resource schema.GroupResource, obj runtime.Object, object metav1.Object) string {
 	owner := metav1.GetControllerOf(object)
 	switch {
 	case owner != nil && resource == schema.GroupResource{Group: "apps", Resource: "replicasets"}:
@@ -112,46 +109,46 @@ func (n *identities) maker(ctx context.Context, resource schema.GroupResource, o
 			return fmt.Sprintf("owner %s %d", owner.UID, revision.Revision)
 		}
 	case owner != nil && resource == schema.GroupResource{Group: "batch", Resource: "jobs"}:
-		if owner.Kind == "CronJob" { // the name has the time in it
+		if owner.Kind == "CronJob" { // the name contains the time
 			return "owner " + string(owner.UID)
 		}
 	case inEveryNamespace(resource, object.GetName()):
 		if namespace, err := n.namespaces.Get(object.GetNamespace()); err == nil {
 			return "namespace " + string(namespace.UID)
 		}
-	case n.cluster != "" && forAll(ctx):
+	case n.cluster != "" && bySystem(ctx):
 		return "cluster " + n.cluster
 	}
 	return ""
 }
 
-// inEveryNamespace reports whether the controllers make an object of this name
-// in every namespace.
+// inEveryNamespace reports whether the controllers create an object of this name in every
+// namespace.
 func inEveryNamespace(resource schema.GroupResource, name string) bool {
 	return resource == schema.GroupResource{Resource: "serviceaccounts"} && name == "default" ||
 		resource == schema.GroupResource{Resource: "configmaps"} && name == "kube-root-ca.crt"
 }
 
-// forAll reports whether an API server makes the object by itself, or a leader:
-// every other API server makes the same, and every other leader in a cut.
-func forAll(ctx context.Context) bool {
+// bySystem reports whether the request comes from the API server itself or from a leader. Every
+// other API server, and every other leader in a partition, creates the same object.
+func bySystem(ctx context.Context) bool {
 	who, ok := request.UserFrom(ctx)
 	return ok && (who.GetName() == user.APIServerUser || slices.Contains(who.GetGroups(), pki.GroupLeader))
 }
 
-func (n *identities) uid(maker, key string) types.UID {
+func (n *identities) uid(creator, key string) types.UID {
 	hash := sha256.New()
 	var past []byte
 	if n.past != nil {
 		past = n.past(key)
 	}
-	for _, part := range [][]byte{[]byte(maker), []byte(key), past} {
+	for _, part := range [][]byte{[]byte(creator), []byte(key), past} {
 		var length [8]byte
 		binary.BigEndian.PutUint64(length[:], uint64(len(part)))
 		hash.Write(length[:])
 		hash.Write(part)
 	}
 	id := hash.Sum(nil)
-	id[6], id[8] = id[6]&0x0f|0x80, id[8]&0x3f|0x80 // version 8 of RFC 9562: of one's own making
+	id[6], id[8] = id[6]&0x0f|0x80, id[8]&0x3f|0x80 // UUID version 8 (custom), RFC 9562
 	return types.UID(fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:16]))
 }
