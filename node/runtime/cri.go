@@ -39,9 +39,14 @@ func awaitImages(ctx context.Context, client *containerd.Client, id string, refs
 	}, refs...)
 }
 
+// imageStatusClient is the part of CRI's image service that awaitCRI needs.
+type imageStatusClient interface {
+	ImageStatus(context.Context, *cri.ImageStatusRequest, ...grpc.CallOption) (*cri.ImageStatusResponse, error)
+}
+
 // awaitCRI waits until each reference leads to an image that is as it should be;
 // nil stands for none. CRI learns of changes from containerd's events.
-func awaitCRI(ctx context.Context, service cri.ImageServiceClient, ok func(*cri.Image) bool, refs ...string) error {
+func awaitCRI(ctx context.Context, service imageStatusClient, ok func(*cri.Image) bool, refs ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	poll := time.NewTicker(10 * time.Millisecond)

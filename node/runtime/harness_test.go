@@ -53,6 +53,11 @@ func daemonMain(encoded string) int {
 		return 2
 	}
 	cfg.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	var err error
+	if cfg.Peers, err = testExchange(cfg); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 2
+	}
 	rt, err := New(cfg)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

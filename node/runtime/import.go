@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	containerd "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/content"
@@ -18,6 +19,8 @@ import (
 	"github.com/containerd/platforms"
 	"github.com/distribution/reference"
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
+
+	"github.com/mootkube/moot/node/peerimage"
 )
 
 // Archive is an image archive of docker's or the OCI's format, plain or
@@ -190,6 +193,11 @@ func importImage(ctx context.Context, client *containerd.Client, image ocispec.D
 	if err := keepContent(ctx, client.ContentStore(), chosen.target); err != nil {
 		return name, err
 	}
+	if named, err := reference.ParseNamed(name); err == nil {
+		if err := recordAccess(ctx, client.ContentStore(), chosen.target.Digest, labelFor(peerimage.Imported, named.Name(), "")); err != nil {
+			return name, err
+		}
+	}
 	refs := refsOf(name, image, chosen)
 	if err := nameImage(ctx, client.ImageService(), name, refs, chosen.target); err != nil {
 		return name, err
@@ -203,7 +211,7 @@ func nameImage(ctx context.Context, store images.Store, name string, refs []stri
 	for _, ref := range refs {
 		img := images.Image{Name: ref, Target: target}
 		if ref == name {
-			img.Labels = map[string]string{pinnedLabel: pinnedValue}
+			img.Labels = map[string]string{pinnedLabel: pinnedValue, taggedLabel: formatTagged(time.Now())}
 		}
 		if err := putImage(ctx, store, img); err != nil {
 			return err
@@ -232,18 +240,19 @@ func trueDigest(name string, image ocispec.Descriptor, chosen choice) bool {
 	return !ok || digest == image.Digest.String() || digest == chosen.manifest.Digest.String()
 }
 
-// keepContent notes on each part of an image what it refers to, by which
-// containerd knows what is in use. What the store does not have is left out.
+// keepContent labels each blob of an image with its children, which protects them from
+// containerd's garbage collection. Other platforms are kept for peers, unless they are
+// missing or damaged.
 func keepContent(ctx context.Context, store content.Store, target ocispec.Descriptor) error {
 	children := func(ctx context.Context, desc ocispec.Descriptor) ([]ocispec.Descriptor, error) {
 		found, err := images.Children(ctx, store, desc)
-		if errdefs.IsNotFound(err) {
+		foreign := desc.Platform != nil && !platforms.Only(machine()).Match(*desc.Platform)
+		if errdefs.IsNotFound(err) || err != nil && foreign {
 			return nil, images.ErrSkipDesc
 		}
 		return found, err
 	}
-	matching := images.FilterPlatforms(children, platforms.Only(machine()))
-	if err := images.Walk(ctx, images.SetChildrenLabels(store, matching), target); err != nil {
+	if err := images.Walk(ctx, images.SetChildrenLabels(store, images.HandlerFunc(children)), target); err != nil {
 		return fmt.Errorf("keep content: %w", err)
 	}
 	return nil

@@ -36,6 +36,8 @@ import (
 	srvconfig "github.com/containerd/containerd/v2/cmd/containerd/server/config"
 	"github.com/containerd/containerd/v2/core/mount"
 	"github.com/sirupsen/logrus"
+
+	"github.com/mootkube/moot/node/peerimage"
 )
 
 // Namespace is the containerd namespace of everything that Kubernetes runs.
@@ -74,6 +76,9 @@ type Config struct {
 	// Helper is a program to install as containerd's shim and as the network
 	// plugin, in place of the small helper binary that is built in.
 	Helper string
+	// Peers, if not nil, is used to fetch images from other members and to serve
+	// this node's images to them. An [External] runtime ignores it.
+	Peers *peerimage.Exchange
 	// Log receives containerd's log too: its warnings and errors as they are,
 	// its information as debug.
 	Log *slog.Logger
@@ -251,6 +256,9 @@ func (r *Runtime) start(ctx context.Context) (*server.Server, error) {
 	cfg, err := r.cfg.serverConfig(r.snapshotter)
 	if err != nil {
 		return nil, err
+	}
+	if r.cfg.Peers != nil {
+		cfg.RequiredPlugins = append(cfg.RequiredPlugins, r.registerPeerPuller())
 	}
 	if err := server.CreateTopLevelDirectories(cfg); err != nil {
 		return nil, fmt.Errorf("create runtime directories: %w", err)
