@@ -15,7 +15,7 @@ CONTAINERD := v2.4.2
 TESTBED := bin/testbed
 
 # Packages that build without k8s.io/kubernetes: quick to test, fit for -race.
-PURE := ./ebpf/... ./gossip ./gossip/crdt/... ./gossip/term ./gossip/history ./gossip/store/... ./gossip/etcd ./gossip/etcd/difftest/... ./node/join/... ./node/backup/... ./node/pki/... ./node/failover ./gossip/primary ./node/witness
+PURE := ./ebpf/... ./gossip ./gossip/crdt/... ./gossip/term ./gossip/history ./gossip/store/... ./gossip/etcd ./gossip/etcd/difftest/... ./node/join/... ./node/backup/... ./node/pki/... ./node/failover ./gossip/primary ./node/witness ./node/peerimage
 FUZZTIME ?= 20s
 NODES ?= 3
 SIM ?= 3,5,10,50
@@ -25,7 +25,7 @@ FROM ?= 2219adc 6d2a731
 SUITES ?= bookworm trixie
 ARCH ?= amd64 arm64
 
-ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime drop names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
+ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime images drop names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
 
 .PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
@@ -95,7 +95,7 @@ race: ## test the packages that build without Kubernetes with the race detector 
 	CGO_ENABLED=1 $(GO) test -race -count=1 -timeout 30m $(PURE)
 
 fuzz: ## run each fuzz target for FUZZTIME
-	@for pkg in $$($(GO) list ./gossip/... ./node/join/... ./node/backup/... ./node/pki/... ./node/witness); do \
+	@for pkg in $$($(GO) list ./gossip/... ./node/join/... ./node/backup/... ./node/pki/... ./node/witness ./node/peerimage); do \
 		for target in $$($(GO) test -list '^Fuzz' $$pkg | grep '^Fuzz'); do \
 			echo "$$pkg $$target"; \
 			$(GO) test -run '^$$' -fuzz "^$$target$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 100x $$pkg || exit 1; \
@@ -213,6 +213,9 @@ accept-runtime: bin/accept ## nodes use Debian's containerd and the newest one i
 		dpkg-deb --fsys-tarfile containerd_*.deb | tar -x --strip-components=3 ./usr/bin && \
 		dpkg-deb --fsys-tarfile containernetworking-plugins_*.deb | tar -x --strip-components=4 ./usr/lib/cni/loopback && rm *.deb
 	bin/accept runtime
+
+accept-images: bin/accept ## nodes get images from each other: imported, private, and while the registry is down (root)
+	bin/accept images
 
 accept-drop: bin/accept ## count the connections that fail during restarts, kills and crashes (root)
 	bin/accept drop

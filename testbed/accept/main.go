@@ -144,6 +144,7 @@ func trials() []trial {
 		{"cloud", "a cloud controller manager completes the nodes, and deletes those whose machine is gone", cloudTrial, []int{3}},
 		{"machines", "a provider's machine joins for a pod without a place, and goes when it is idle", machinesTrial, []int{4}},
 		{"runtime", "nodes change to a containerd beside the daemon, of two versions; pods work there, and outlive restarts", runtimeTrial, []int{3}},
+		{"images", "nodes get images from each other: imported, private, and while the registry is down", imagesTrial, []int{3}},
 		{"drop", "clients that connect every 10 ms notice no restart, and a dead node for a second", dropTrial, []int{3}},
 		{"names", "names of every kind resolve on every node; the dead are left out within seconds", namesTrial, []int{3}},
 		{"traces", "no eBPF program, map or link is left of a cluster that is gone", tracesTrial, []int{3}},
@@ -341,6 +342,8 @@ func poolTrial(ctx context.Context, b *scenario.Bed, set settings) error {
 func machinesTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Machines(ctx) }
 
 func runtimeTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Runtime(ctx) }
+
+func imagesTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Images(ctx) }
 
 func cloudTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Cloud(ctx) }
 
