@@ -24,7 +24,7 @@ func newImage() *cobra.Command {
 	return cmd
 }
 
-// atLeastOne asks for arguments, and says what they are for if there are none.
+// atLeastOne requires an argument. missing is the error text if there is none.
 func atLeastOne(missing string) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		if len(args) == 0 {
@@ -43,7 +43,7 @@ func newImageList() *cobra.Command {
 		Short:   "List the images on this node",
 		Long: `List the images on this node. Pinned ones were imported or belong to Moot: the
 kubelet never deletes them, however full the disk is. Others come from a registry
-and are deleted when no pod uses them and the disk fills up.
+or another node, and are deleted when no pod uses them and the disk fills up.
 
 A pod may ask for an image by its digest, as in app@sha256:...; -o json has the
 whole digest.`,
@@ -93,7 +93,7 @@ func newImageRemove() *cobra.Command {
 		Short:   "Remove images from this node",
 		Long: `Remove images from this node, imported ones too. An image with several names
 stays until the last one is removed; its ID stands for all of them. Images that a
-pod on this node uses are refused.`,
+pod on this node uses are refused. Copies on other nodes stay.`,
 		Example: "  sudo moot image rm app:1 docker.io/library/web:2",
 		Args:    atLeastOne("remove image: name one; moot image ls lists them"),
 		RunE: func(cmd *cobra.Command, images []string) error {

@@ -22,16 +22,19 @@ func newImageImport() *cobra.Command {
 	var name string
 	cmd := &cobra.Command{
 		Use:   "import FILE...",
-		Short: "Load image archives for this node's pods",
+		Short: "Import image archives for the pods of the cluster",
 		Long: `Load images from docker or OCI archives, plain or compressed with gzip or zstd,
-so that pods on this node can run them without a registry. Use
-imagePullPolicy: IfNotPresent or Never in the pod. The file - is standard input.
+so that pods can run them without a registry. The file - is standard input.
 
-The kubelet never deletes imported images, however full the disk is; moot image
-rm does. Where an archive has no name for its image, give it one with --name;
-without it, a pod can use the image by its ID, which is printed.
+Other nodes copy an image from this node when a pod needs it, unless a registry
+has an image of that name. Nodes with --peer-images=false or with an external
+container runtime do not: import there too, and use imagePullPolicy: IfNotPresent.
 
-Images for other processors are named and left out. The exit status is 0 if all
+The kubelet never deletes imported images here, however full the disk is; moot
+image rm does. If an archive has no name for its image, give it one with --name;
+otherwise only pods on this node can use the image, by the ID that is printed.
+
+Images for other processors are listed and skipped. The exit status is 0 if all
 images were imported, 2 if only some were, and 1 if none was.`,
 		Example: `  docker save app:1 | sudo moot image import -
   sudo moot image import app.tar web.tar.gz
@@ -48,7 +51,7 @@ images were imported, 2 if only some were, and 1 if none was.`,
 		},
 	}
 	opts.addSomeFlags(cmd.Flags(), "state-dir")
-	cmd.Flags().StringVar(&name, "name", "", "name for the image, such as app:1, in place of what the archive says")
+	cmd.Flags().StringVar(&name, "name", "", "name for the image, such as app:1, instead of the name in the archive")
 	return cmd
 }
 
@@ -80,8 +83,8 @@ func importAll(ctx context.Context, socket string, files []string, name string) 
 	return importStatus(imported, failed)
 }
 
-// pullHint says what pods need to run an imported image that Kubernetes would ask a
-// registry for, "" if nothing.
+// pullHint returns advice for an imported image whose tag makes Kubernetes ask a registry
+// at every start, and "" for other images.
 func pullHint(image string) string {
 	if !strings.HasSuffix(image, ":latest") {
 		return ""
