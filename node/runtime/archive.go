@@ -49,10 +49,10 @@ func readArchive(ctx context.Context, store content.Store, r io.Reader) (ocispec
 	return index, nil
 }
 
-// tarBlock is the size of the smallest part of a tar archive.
+// tarBlock is the size of a tar block, in bytes.
 const tarBlock = 512
 
-// source keeps how reading ended: what reads from it wraps errors of its own.
+// source counts bytes and records the read error, which the decoders would wrap or hide.
 type source struct {
 	r   io.Reader
 	n   int64
@@ -68,7 +68,7 @@ func (s *source) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// explain says what a reader's error means for somebody who has only the archive.
+// explain turns a decoder's error into advice for the user.
 func explain(err error, in *source) error {
 	switch {
 	case in.err != nil && !errors.Is(in.err, io.EOF):
@@ -83,7 +83,7 @@ func explain(err error, in *source) error {
 	return err
 }
 
-// unsupported are compressions by their first bytes, with the program that reads them.
+// unsupported lists compression formats by their magic bytes, with a program that reads them.
 var unsupported = []struct{ magic, name, program string }{
 	{"\xfd7zXZ\x00", "xz", "xz -dc"},
 	{"BZh", "bzip2", "bzip2 -dc"},
@@ -91,7 +91,7 @@ var unsupported = []struct{ magic, name, program string }{
 	{"PK\x03\x04", "zip", "unzip -p"},
 }
 
-// decompress reads gzip and zstd, and anything else as it is.
+// decompress decodes gzip and zstd, and passes uncompressed input through.
 func decompress(r io.Reader) (io.ReadCloser, error) {
 	buffered := bufio.NewReaderSize(r, 1<<20)
 	head, err := buffered.Peek(10)
@@ -119,7 +119,7 @@ func decompress(r io.Reader) (io.ReadCloser, error) {
 	return io.NopCloser(buffered), nil
 }
 
-// archiveName is a file's name without what says that it is an archive.
+// archiveName returns the base name of a file without archive suffixes.
 func archiveName(path string) string {
 	name := strings.ToLower(filepath.Base(path))
 	for _, suffix := range []string{".gz", ".tgz", ".zst", ".tzst", ".tar"} {

@@ -16,7 +16,7 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// choice is what this machine runs of an image.
+// choice is the variant of an image that this machine runs.
 type choice struct {
 	target   ocispec.Descriptor // what the image's name points to: all platforms, or just this one
 	manifest ocispec.Descriptor
@@ -31,8 +31,8 @@ type variant struct {
 	missing  int // parts that are not in the store
 }
 
-// choose picks what a machine runs of an image that may be for several
-// platforms, of which the store may have only some.
+// choose picks the variant of an image for a platform. The store may have only some variants of a
+// multi-platform image.
 func choose(ctx context.Context, store content.Store, image ocispec.Descriptor, on ocispec.Platform) (choice, error) {
 	all, err := variantsOf(ctx, store, image)
 	if err != nil {
@@ -67,8 +67,8 @@ func choose(ctx context.Context, store content.Store, image ocispec.Descriptor, 
 	default:
 		return choice{}, errors.New("it is no container image, or its content is not in the archive")
 	}
-	// CRI looks into an index for itself. Where it would not find what fits, the
-	// name has to lead there.
+	// CRI picks from an index by itself. If it would not find a variant that fits, the name must
+	// point directly to the manifest.
 	if config, err := images.Config(ctx, store, image, platforms.Default()); err == nil {
 		for _, v := range fit {
 			if v.id == config.Digest {
@@ -88,8 +88,8 @@ func choose(ctx context.Context, store content.Store, image ocispec.Descriptor, 
 	return choice{target: best.desc, manifest: best.desc, id: best.id}, nil
 }
 
-// variantsOf lists the platforms of an image whose manifests are in the store.
-// Attestations and other things that are no images are left out.
+// variantsOf lists the platforms of an image whose manifests are in the store. It skips
+// attestations and other artifacts.
 func variantsOf(ctx context.Context, store content.Store, image ocispec.Descriptor) ([]variant, error) {
 	var out []variant
 	err := images.Walk(ctx, images.HandlerFunc(func(ctx context.Context, desc ocispec.Descriptor) ([]ocispec.Descriptor, error) {
@@ -112,7 +112,7 @@ func variantsOf(ctx context.Context, store content.Store, image ocispec.Descript
 	return out, err
 }
 
-// readVariant reads a manifest; nil if it is not there, or no image's.
+// readVariant reads a manifest. It returns nil if the manifest is missing or not that of an image.
 func readVariant(ctx context.Context, store content.Store, desc ocispec.Descriptor) (*variant, error) {
 	data, err := content.ReadBlob(ctx, store, desc)
 	if errdefs.IsNotFound(err) {

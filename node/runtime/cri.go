@@ -12,7 +12,7 @@ import (
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 )
 
-// criConn is the client's connection, over which CRI answers too.
+// criConn returns the client's gRPC connection, which also serves CRI.
 func criConn(client *containerd.Client) (grpc.ClientConnInterface, error) {
 	conn, ok := client.Conn().(grpc.ClientConnInterface)
 	if !ok {
@@ -21,9 +21,8 @@ func criConn(client *containerd.Client) (grpc.ClientConnInterface, error) {
 	return conn, nil
 }
 
-// awaitImages waits until CRI finds images that came by containerd's own API:
-// until then the kubelet would try to pull them. They have the given ID, if it
-// is not empty.
+// awaitImages waits until CRI knows images that were added through containerd's own API. Until then
+// the kubelet would try to pull them. If id is not empty, they must have that ID.
 func awaitImages(ctx context.Context, client *containerd.Client, id string, refs ...string) error {
 	conn, err := criConn(client)
 	if err != nil {
@@ -44,8 +43,8 @@ type imageStatusClient interface {
 	ImageStatus(context.Context, *cri.ImageStatusRequest, ...grpc.CallOption) (*cri.ImageStatusResponse, error)
 }
 
-// awaitCRI waits until each reference leads to an image that is as it should be;
-// nil stands for none. CRI learns of changes from containerd's events.
+// awaitCRI waits until ok accepts the image of each reference. ok gets nil for a missing image. CRI
+// learns of changes asynchronously, from containerd's events.
 func awaitCRI(ctx context.Context, service imageStatusClient, ok func(*cri.Image) bool, refs ...string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

@@ -11,13 +11,12 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 )
 
-// lockWait is how long another holder of a database may take to let go: a
-// daemon that was just killed is gone in less.
+// lockWait is how long to wait for another process to unlock a database. A daemon that was just
+// killed needs less.
 const lockWait = 2 * time.Second
 
-// checkDatabases opens what containerd will open, to say what is wrong where
-// containerd would wait without end or fail in a part that depends on it. An
-// empty file is well: containerd starts it anew.
+// checkDatabases opens containerd's databases to give a clear error. containerd itself would hang,
+// or fail in some dependent plugin. An empty file is fine: containerd initializes it.
 func checkDatabases(root string) error {
 	files, err := filepath.Glob(filepath.Join(root, "*", "*.db"))
 	if err != nil {

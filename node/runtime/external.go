@@ -23,32 +23,30 @@ import (
 	"github.com/mootkube/moot/node/reset"
 )
 
-// External is a container runtime that runs beside the daemon, as it describes
-// itself over CRI.
+// External describes a container runtime that runs outside the daemon, from its answers over CRI.
 type External struct {
 	Socket  string
 	Name    string // such as containerd or cri-o
 	Version string
-	// CNIConfDir and CNIBinDir are where it looks for pod networks and their
-	// plugins: the usual directories if it does not tell.
+	// CNIConfDir and CNIBinDir are its directories for CNI configuration and plugins, or the
+	// defaults if it does not report them.
 	CNIConfDir, CNIBinDir string
-	// CgroupDriver is "cgroupfs" or "systemd", and empty if it does not tell.
+	// CgroupDriver is "cgroupfs" or "systemd", or empty if it does not report one.
 	CgroupDriver string
-	// NoLoopback says that it looks for the plugin loopback there, which every pod
-	// needs, and that it is missing.
+	// NoLoopback is set if it needs the CNI plugin loopback and that plugin is missing.
 	NoLoopback bool
-	// Outdated says that this version of Kubernetes is the last that takes it.
+	// Outdated is set if the next version of Kubernetes will not support it.
 	Outdated bool
 }
 
 func (e External) String() string { return e.Name + " " + e.Version }
 
-// externalPatience bounds what a runtime may take to answer.
-const externalPatience = 10 * time.Second
+// externalTimeout is how long a runtime may take to answer.
+const externalTimeout = 10 * time.Second
 
-// Describe asks the runtime at a socket what it is. An error says what to do.
+// Describe queries the runtime at a socket. Its errors tell the user what to do.
 func Describe(ctx context.Context, socket string) (External, error) {
-	ctx, cancel := context.WithTimeout(ctx, externalPatience)
+	ctx, cancel := context.WithTimeout(ctx, externalTimeout)
 	defer cancel()
 	usual := DefaultConfig()
 	e := External{Socket: socket, CNIConfDir: usual.CNIConfDir, CNIBinDir: usual.CNIBinDir}
@@ -58,12 +56,12 @@ func Describe(ctx context.Context, socket string) (External, error) {
 			return e.explain(err)
 		}
 		e.Name, e.Version = version.GetRuntimeName(), version.GetRuntimeVersion()
-		told, err := client.Status(ctx, &cri.StatusRequest{Verbose: true})
+		verbose, err := client.Status(ctx, &cri.StatusRequest{Verbose: true})
 		if err != nil {
 			return fmt.Errorf("ask %s for its status: %w", e, err)
 		}
-		e.read(told.GetInfo())
-		// Without this call the kubelet of Kubernetes 1.37 goes by its own setting;
+		e.read(verbose.GetInfo())
+		// If this call is not implemented, the kubelet of Kubernetes 1.37 uses its own setting, and
 		// that of 1.38 does not start.
 		config, err := client.RuntimeConfig(ctx, &cri.RuntimeConfigRequest{})
 		if e.Outdated = status.Code(err) == codes.Unimplemented; e.Outdated {
@@ -80,7 +78,7 @@ func Describe(ctx context.Context, socket string) (External, error) {
 	return e, err
 }
 
-// call connects to the runtime for a few questions.
+// call connects to the runtime for the duration of ask.
 func (e External) call(ctx context.Context, ask func(context.Context, cri.RuntimeServiceClient) error) error {
 	info, err := os.Stat(e.Socket)
 	switch {
@@ -99,7 +97,7 @@ func (e External) call(ctx context.Context, ask func(context.Context, cri.Runtim
 	return ask(ctx, cri.NewRuntimeServiceClient(conn))
 }
 
-// explain says why a runtime does not tell its version.
+// explain turns the error of a Version call into advice.
 func (e External) explain(err error) error {
 	if status.Code(err) == codes.Unimplemented {
 		return fmt.Errorf("what answers at %s does not speak CRI v1, which Kubernetes needs: update containerd to 1.6 or later, and take \"cri\" out of disabled_plugins in /etc/containerd/config.toml, where Docker's package has it", e.Socket)
@@ -107,7 +105,7 @@ func (e External) explain(err error) error {
 	return fmt.Errorf("no container runtime answers at %s: %w; Docker needs cri-dockerd", e.Socket, err)
 }
 
-// read takes what containerd tells of its configuration.
+// read parses the configuration in containerd's verbose status.
 func (e *External) read(info map[string]string) {
 	var network struct {
 		PluginDirs    []string
@@ -138,9 +136,9 @@ func (e *External) read(info map[string]string) {
 	}
 }
 
-// RunningPods counts the pods that run in it. It needs the socket alone.
+// RunningPods counts the running pods. Only Socket must be set.
 func (e External) RunningPods(ctx context.Context) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, externalPatience)
+	ctx, cancel := context.WithTimeout(ctx, externalTimeout)
 	defer cancel()
 	running := 0
 	err := e.call(ctx, func(ctx context.Context, client cri.RuntimeServiceClient) error {
@@ -153,17 +151,16 @@ func (e External) RunningPods(ctx context.Context) (int, error) {
 	return running, err
 }
 
-// RunningPods counts the pods that run in the containerd of the daemon, whether
-// that runs or not.
+// RunningPods counts the running pods of the embedded containerd. The daemon need not run.
 func RunningPods(cfg Config) (int, error) {
 	shims, err := cfg.shims()
 	return len(shims), err
 }
 
-// Remains lists what a node has in the runtime: all pods, since a kubelet ends those
-// that are not its own, and the network plugin.
+// Remains lists what a reset removes from the runtime: the network plugin and all pods. All pods
+// are this node's, because a kubelet deletes any others.
 func (e External) Remains(ctx context.Context) ([]reset.Item, error) {
-	ctx, cancel := context.WithTimeout(ctx, externalPatience)
+	ctx, cancel := context.WithTimeout(ctx, externalTimeout)
 	defer cancel()
 	var items []reset.Item
 	err := e.call(ctx, func(ctx context.Context, client cri.RuntimeServiceClient) error {
@@ -179,8 +176,8 @@ func (e External) Remains(ctx context.Context) ([]reset.Item, error) {
 	return items, err
 }
 
-// endPods gives containers time to end before it removes their pods: they may have
-// data elsewhere.
+// endPods stops containers gracefully before it removes their pods, because they may have data
+// elsewhere.
 func (e External) endPods(ctx context.Context) error {
 	return e.call(ctx, func(ctx context.Context, client cri.RuntimeServiceClient) error {
 		containers, err := client.ListContainers(ctx, &cri.ListContainersRequest{})
@@ -190,7 +187,7 @@ func (e External) endPods(ctx context.Context) error {
 		var stopping errgroup.Group
 		for _, c := range containers.GetContainers() {
 			stopping.Go(func() error {
-				_, err := client.StopContainer(ctx, &cri.StopContainerRequest{ContainerId: c.GetId(), Timeout: int64(endPatience.Seconds())})
+				_, err := client.StopContainer(ctx, &cri.StopContainerRequest{ContainerId: c.GetId(), Timeout: int64(stopTimeout.Seconds())})
 				return err
 			})
 		}
@@ -209,8 +206,8 @@ func (e External) endPods(ctx context.Context) error {
 	})
 }
 
-// Prepare has a node use the runtime: it installs the network plugin, has the socket
-// of cfg lead to the runtime, and imports the archives of the preload directory.
+// Prepare sets up the node for this runtime. It installs the network plugin, links cfg's socket
+// path to the runtime's socket, and imports the archives in the preload directory.
 func (e External) Prepare(ctx context.Context, cfg Config) error {
 	cfg.CNIBinDir = e.CNIBinDir
 	r := &Runtime{cfg: cfg}
@@ -236,8 +233,8 @@ func (e External) Prepare(ctx context.Context, cfg Config) error {
 	return ctx.Err()
 }
 
-// link has a socket's path lead to the runtime. It is never without a link that it had: by
-// that, the node knows its pods.
+// link makes path a symbolic link to the runtime's socket. It replaces an old link atomically,
+// because the node finds its pods through that link.
 func (e External) link(path string) error {
 	if LinkedRuntime(path) == e.Socket {
 		return nil
@@ -252,8 +249,8 @@ func (e External) link(path string) error {
 	return os.Rename(fresh, path)
 }
 
-// LinkedRuntime is the socket that a daemon's own leads to since External.Prepare,
-// empty if it is containerd's in the daemon, or nobody's.
+// LinkedRuntime returns the external runtime's socket that [External.Prepare] linked socket to. It
+// returns "" if socket is not a link.
 func LinkedRuntime(socket string) string {
 	target, err := os.Readlink(socket)
 	if err != nil {

@@ -79,7 +79,7 @@ func TestDescribeSaysWhatIsWrong(t *testing.T) {
 		return l
 	}
 	must(t, os.WriteFile(filepath.Join(dir, "file"), nil, 0o600))
-	web := &http.Server{Handler: http.NotFoundHandler(), ReadHeaderTimeout: externalPatience}
+	web := &http.Server{Handler: http.NotFoundHandler(), ReadHeaderTimeout: externalTimeout}
 	other := grpc.NewServer()
 	docker, unaware := listen("docker"), listen("grpc")
 	go func() { _ = web.Serve(docker) }()

@@ -17,8 +17,7 @@ import (
 	"github.com/mootkube/moot/node/atomicfile"
 )
 
-// make build puts the small helper binary here, gzipped. go install has only
-// what is committed.
+// make build puts the gzipped helper binary here. After go install it is missing.
 //
 //go:embed all:embedded
 var embedded embed.FS
@@ -33,8 +32,7 @@ const (
 	pluginName = "moot"
 )
 
-// ErrNoHelper says that there is neither a helper binary in this program nor
-// another program in its place.
+// ErrNoHelper means that no helper binary is embedded and Config.Helper is empty.
 var ErrNoHelper = errors.New("built without the helper binary: run make build")
 
 // HasHelper reports whether the helper binary was built into this program.
@@ -43,9 +41,8 @@ func HasHelper() bool {
 	return err == nil
 }
 
-// unpackHelper writes the helper binary as <dir>/<content hash>/<shimName> and
-// returns that path. A present file is kept: it only gets its name after it is
-// complete and on disk.
+// unpackHelper writes the helper binary as <dir>/<content hash>/<shimName> and returns that path.
+// An existing file is kept, since it was written atomically.
 func unpackHelper(dir string) (string, error) {
 	packed, err := embedded.ReadFile(shimAsset)
 	if err != nil {
@@ -58,7 +55,7 @@ func unpackHelper(dir string) (string, error) {
 	return installHelper(dir, sha256.Sum256(packed), plain)
 }
 
-// copyHelper is unpackHelper for a program that takes the helper binary's place.
+// copyHelper is like unpackHelper, but installs program instead of the embedded binary.
 func copyHelper(dir, program string) (string, error) {
 	sum, err := hashFile(program)
 	if err != nil {
@@ -86,9 +83,8 @@ func installHelper(dir string, sum [sha256.Size]byte, content io.Reader) (string
 	return path, nil
 }
 
-// installPlugin puts the helper among the network plugins, under its own name:
-// as another link to the file where it can, so that a container that mounts
-// only that directory finds it too.
+// installPlugin installs the helper as a network plugin. It uses a hard link or a copy, so that a
+// container that mounts only that directory can run it too.
 func installPlugin(helper, dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("create network plugin directory: %w", err)
@@ -162,8 +158,8 @@ func hashFile(path string) (sum [sha256.Size]byte, err error) {
 	return [sha256.Size]byte(h.Sum(nil)), nil
 }
 
-// removeUnusedHelpers deletes the versions of the helper beside current that
-// no process runs and no container needs to be cleaned up with.
+// removeUnusedHelpers deletes other versions of the helper, unless a process runs them or a
+// container needs them for its cleanup.
 func removeUnusedHelpers(current, runDir, procDir string) error {
 	base := filepath.Dir(filepath.Dir(current))
 	versions, err := os.ReadDir(base)
@@ -188,7 +184,7 @@ func removeUnusedHelpers(current, runDir, procDir string) error {
 	return errors.Join(errs...)
 }
 
-// helpersInUse lists what running processes and containers' records name.
+// helpersInUse returns the binaries of running processes and those in containers' shim records.
 func helpersInUse(runDir, procDir string) (map[string]bool, error) {
 	used := map[string]bool{}
 	exes, err := filepath.Glob(filepath.Join(procDir, "[0-9]*", "exe"))

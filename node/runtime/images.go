@@ -27,8 +27,7 @@ type Image struct {
 	Created time.Time `json:"created"` // when it came to this node
 }
 
-// Connect opens a client of the containerd at the socket, for Import and List. The
-// caller closes it.
+// Connect returns a client of the containerd at socket. The caller closes it.
 func Connect(ctx context.Context, socket string) (*containerd.Client, error) {
 	other := LinkedRuntime(socket)
 	if _, err := os.Stat(socket); err != nil && other != "" {
@@ -47,8 +46,8 @@ func Connect(ctx context.Context, socket string) (*containerd.Client, error) {
 	return client, nil
 }
 
-// List returns the images of the node at the socket, by name. An image without
-// a tag is listed by its digest or ID.
+// List returns the images of the runtime at socket, sorted by name. An image without a tag is
+// listed by its digest or ID.
 func List(ctx context.Context, socket string) ([]Image, error) {
 	client, err := Connect(ctx, socket)
 	if err != nil {
@@ -86,8 +85,8 @@ func isTagged(name string) bool {
 	return !strings.HasPrefix(name, "sha256:") && !strings.Contains(name, "@sha256:")
 }
 
-// usableImages lists the images that pods can use by their tags, or by a digest
-// or the ID where there is none, and whether the kubelet leaves them alone.
+// usableImages maps the images that pods can use to whether they are pinned. The keys are tags, or
+// a digest or the ID for an image without tags.
 func usableImages(ctx context.Context, client *containerd.Client) (map[string]bool, error) {
 	conn, err := criConn(client)
 	if err != nil {

@@ -26,26 +26,26 @@ import (
 // Archive is an image archive of docker's or the OCI's format, plain or
 // compressed with gzip or zstd.
 type Archive struct {
-	// Path is the file. Its name goes in front of a bare tag, which is all that
-	// some OCI archives call their image.
+	// Path is the file. If an OCI archive names its image only by a tag, the file's name becomes
+	// the repository.
 	Path string
 	// Reader is read instead of the file, if it is not nil.
 	Reader io.Reader
-	// ImageName is for an archive of one image, in place of the name in it.
+	// ImageName replaces the name in an archive of one image.
 	ImageName string
 	// Progress, if not nil, is kept up to date by the import.
 	Progress *Progress
 }
 
-// Progress is how far an import is. All of it can be read at any time.
+// Progress is the state of an import. It is safe to read at any time.
 type Progress struct {
 	Read, Total atomic.Int64           // bytes of the archive; no total if it is a stream
 	Unpacking   atomic.Pointer[string] // the image whose layers are being unpacked
 }
 
-// Imported is what came of an archive.
+// Imported is the result of an import.
 type Imported struct {
-	// Names are what pods can use now: names, or the IDs of nameless images.
+	// Names are the names of the imported images, or the IDs of those without a name.
 	Names []string
 	// Skipped are the images that were left out.
 	Skipped []Skipped
@@ -59,9 +59,8 @@ type Skipped struct {
 
 func (s Skipped) String() string { return s.Name + ": " + s.Reason.Error() }
 
-// Import loads an archive for the pods of the node at the socket. The images can
-// be run when it returns, survive a power cut, and are never deleted by the
-// kubelet. It returns an error if nothing could be imported.
+// Import imports an archive into the runtime at socket. When it returns, the images are ready to
+// run, synced to disk and pinned. It fails if no image could be imported.
 func Import(ctx context.Context, socket string, from Archive) (Imported, error) {
 	client, err := Connect(ctx, socket)
 	if err != nil {
@@ -97,7 +96,7 @@ func importFrom(ctx context.Context, client *containerd.Client, from Archive) (I
 	return done, nil
 }
 
-// meter counts what is read through it.
+// meter counts the bytes read.
 type meter struct {
 	r    io.Reader
 	read *atomic.Int64
@@ -116,7 +115,7 @@ type importOptions struct {
 	progress    *Progress // may be nil
 }
 
-// importArchive stores and unpacks what an archive holds for this machine.
+// importArchive stores the images in an archive and unpacks them for this machine.
 func importArchive(ctx context.Context, client *containerd.Client, r io.Reader, opts importOptions) (Imported, error) {
 	var done Imported
 	ctx = namespaces.WithNamespace(ctx, Namespace)
@@ -124,8 +123,8 @@ func importArchive(ctx context.Context, client *containerd.Client, r io.Reader, 
 	if err != nil {
 		return done, err
 	}
-	// Nothing but the lease keeps content that no image refers to yet. It goes
-	// with an import that fails or is interrupted.
+	// Only the lease protects content that no image refers to yet, so a failed or interrupted
+	// import leaves nothing behind.
 	ctx, release, err := client.WithLease(ctx)
 	if err != nil {
 		return done, err
@@ -168,8 +167,7 @@ func importArchive(ctx context.Context, client *containerd.Client, r io.Reader, 
 	return done, nil
 }
 
-// importImage makes an image of the archive usable, and returns the name that
-// it has then.
+// importImage unpacks and names one image of the archive, and returns its name.
 func importImage(ctx context.Context, client *containerd.Client, image ocispec.Descriptor, name string, opts importOptions) (string, error) {
 	chosen, err := choose(ctx, client.ContentStore(), image, machine())
 	if err != nil {
@@ -205,8 +203,8 @@ func importImage(ctx context.Context, client *containerd.Client, image ocispec.D
 	return name, awaitImages(ctx, client, chosen.id.String(), refs...)
 }
 
-// nameImage makes references lead to an image. Its name is pinned, and with it
-// the image, until the name gets another one.
+// nameImage points refs to target. It pins name, which protects the image until the name points to
+// another one.
 func nameImage(ctx context.Context, store images.Store, name string, refs []string, target ocispec.Descriptor) error {
 	for _, ref := range refs {
 		img := images.Image{Name: ref, Target: target}
@@ -220,9 +218,8 @@ func nameImage(ctx context.Context, store images.Store, name string, refs []stri
 	return nil
 }
 
-// refsOf lists the references that find an image: its name, and its repository
-// with the digests that a pod may ask for: that of all platforms together and
-// that of this machine's.
+// refsOf lists the references of an image: its name, and its repository with the digest of the
+// index and with that of this machine's manifest.
 func refsOf(name string, image ocispec.Descriptor, chosen choice) []string {
 	refs := []string{name}
 	if named, err := reference.ParseNamed(name); err == nil {
@@ -233,8 +230,8 @@ func refsOf(name string, image ocispec.Descriptor, chosen choice) []string {
 	return slices.Compact(refs)
 }
 
-// trueDigest tells whether a name that has a digest in it has the image's own:
-// pods rely on it.
+// trueDigest reports whether the digest in name, if there is one, is really the image's. Pods rely
+// on that.
 func trueDigest(name string, image ocispec.Descriptor, chosen choice) bool {
 	_, digest, ok := strings.Cut(name, "@")
 	return !ok || digest == image.Digest.String() || digest == chosen.manifest.Digest.String()
@@ -258,8 +255,7 @@ func keepContent(ctx context.Context, store content.Store, target ocispec.Descri
 	return nil
 }
 
-// putImage creates an image or changes what it points to. Labels that it has
-// already stay.
+// putImage creates an image or updates its target. Existing labels are kept.
 func putImage(ctx context.Context, store images.Store, img images.Image) error {
 	_, err := store.Create(ctx, img)
 	if errdefs.IsAlreadyExists(err) {
@@ -275,7 +271,7 @@ func putImage(ctx context.Context, store images.Store, img images.Image) error {
 	return nil
 }
 
-// nameIn is the name that an archive gives an image, "" if none can be used.
+// nameIn returns the name of an image in an archive, or "" if it has no valid one.
 func nameIn(image ocispec.Descriptor, tagPrefix string) string {
 	if name := fullName(image.Annotations[images.AnnotationImageName], ""); name != "" {
 		return name
@@ -298,8 +294,8 @@ func givenName(name string) (string, error) {
 	return named.String(), nil
 }
 
-// fullName gives a reference the form that kubelet asks for, "" if it has none.
-// A bare tag needs a prefix.
+// fullName normalizes a reference as the kubelet does, or returns "" if it is invalid. A bare tag
+// needs tagPrefix.
 func fullName(ref, tagPrefix string) string {
 	if ref == "" {
 		return ""

@@ -11,12 +11,12 @@ import (
 	"github.com/sirupsen/logrus"
 )
 
-// logHook turns containerd's log entries into records of ours. containerd's
-// information level is one line or more per call: debug, to us.
+// logHook forwards containerd's log entries to slog. Its info level becomes debug, because
+// containerd logs at least one line for each call.
 type logHook struct {
 	log *slog.Logger
-	// building is set while the server is built. Its warnings are then of what
-	// the host could have and lacks; what the node needs and lacks is an error.
+	// building is set while the server starts. Warnings in that phase are about optional host
+	// features and become debug; missing required features are errors.
 	building atomic.Bool
 }
 
@@ -56,7 +56,7 @@ func logLevel(l logrus.Level) slog.Level {
 	}
 }
 
-// discard stands in for logrus' output: the hook has done the work.
+// discard is logrus' output and formatter, since the hook does the logging.
 type discard struct{}
 
 func (discard) Write(p []byte) (int, error)          { return len(p), nil }

@@ -17,13 +17,13 @@ import (
 	ocispec "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// pausePrograms are what pause.c compiles to, one for each processor.
+// pausePrograms are the binaries built from pause.c, one for each architecture.
 //
 //go:generate pause/build
 //go:embed pause/pause-*
 var pausePrograms embed.FS
 
-// blob is a piece of an image with its description.
+// blob is image content with its descriptor.
 type blob struct {
 	desc ocispec.Descriptor
 	data []byte
@@ -44,8 +44,8 @@ func jsonBlob(mediaType string, v any) (blob, error) {
 	return newBlob(mediaType, data), nil
 }
 
-// pauseArchive is the pause image as an OCI archive, and its digest. The same
-// binary gives the same bytes.
+// pauseArchive returns the pause image as an OCI archive, and its digest. The result is
+// reproducible.
 func pauseArchive(binary []byte, name string) ([]byte, digest.Digest, error) {
 	layerTar, err := tarOf(tarFile{"pause", 0o755, binary})
 	if err != nil {
@@ -116,8 +116,7 @@ func tarOf(files ...tarFile) ([]byte, error) {
 	return buf.Bytes(), nil
 }
 
-// ensurePause makes sure that the pause image of this version is there, whole,
-// unpacked and pinned.
+// ensurePause imports the pause image of this version, unless it is already complete and unpacked.
 func (r *Runtime) ensurePause(ctx context.Context, client *containerd.Client) error {
 	binary, err := pausePrograms.ReadFile("pause/pause-" + goruntime.GOARCH)
 	if err != nil {
@@ -138,7 +137,7 @@ func (r *Runtime) ensurePause(ctx context.Context, client *containerd.Client) er
 	return nil
 }
 
-// usable says whether an image has the digest and is unpacked.
+// usable reports whether an image has the digest and is unpacked.
 func usable(ctx context.Context, client *containerd.Client, name string, want digest.Digest, snapshotter string) (bool, error) {
 	img, err := client.GetImage(ctx, name)
 	if errdefs.IsNotFound(err) {

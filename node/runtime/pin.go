@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// pinnedLabel keeps an image from the kubelet's garbage collection. The CRI
-	// plugin reads it and tells the kubelet.
+	// pinnedLabel protects an image from the kubelet's garbage collection. The CRI plugin reports
+	// it to the kubelet.
 	pinnedLabel = "io.cri-containerd.pinned"
 	pinnedValue = "pinned"
 
@@ -21,10 +21,9 @@ const (
 	importsPinned = "moot.local/imports-pinned"
 )
 
-// pinImports pins the images that were imported before imports were pinned, and
-// makes them known by their digests. No registry may have them, so the kubelet
-// must not delete them when the disk is full. It does so once for a data
-// directory: what is unpinned later stays so.
+// pinImports pins the images that older versions imported, and adds their digest references. They
+// may be in no registry, so the kubelet must not delete them when the disk is full. It runs once
+// for a data directory, so images that are unpinned later stay unpinned.
 func pinImports(ctx context.Context, client *containerd.Client) error {
 	known, err := client.NamespaceService().Labels(ctx, Namespace)
 	if err != nil {
@@ -60,8 +59,8 @@ func pinImports(ctx context.Context, client *containerd.Client) error {
 	return nil
 }
 
-// wasImported tells whether an image came from an archive: containerd notes on
-// all content that it pulls which registry it is from.
+// wasImported reports whether an image came from an archive. containerd labels all pulled content
+// with its registry.
 func wasImported(ctx context.Context, client *containerd.Client, img images.Image) (bool, error) {
 	if !isTagged(img.Name) {
 		return false, nil // a further reference beside the name

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/cpu"
 )
 
-// machine is the platform of this machine. containerd's default has no variant
-// for amd64, and so takes no image that was built for newer processors only.
+// machine returns this machine's platform. containerd's default has no variant for amd64, and so
+// rejects images that were built only for newer processors.
 func machine() ocispec.Platform {
 	p := platforms.DefaultSpec()
 	if p.Architecture == "amd64" {

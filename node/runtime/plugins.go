@@ -1,9 +1,8 @@
 package runtime
 
-// The parts of containerd that a node needs; each registers itself. Left out:
-// NRI, tracing, metrics, debug, the restart monitor, image verifiers, opt, the
-// cgroup monitor, and the btrfs, zfs, devmapper, erofs and blockfile
-// snapshotters.
+// The containerd plugins that a node needs; each registers itself. Left out: NRI, tracing, metrics,
+// debug, the restart monitor, image verifiers, opt, the cgroup monitor, and the btrfs, zfs,
+// devmapper, erofs and blockfile snapshotters.
 import (
 	_ "github.com/containerd/containerd/api/types/runc/options"
 	_ "github.com/containerd/containerd/v2/core/runtime/v2"

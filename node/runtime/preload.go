@@ -17,9 +17,8 @@ import (
 	"github.com/containerd/errdefs"
 )
 
-// loadImages brings in what must be there before the first pod: the pause
-// image, then the archives of the preload directory. A bad archive is logged
-// and left alone.
+// loadImages imports the images that must exist before the first pod: the pause image, then the
+// archives in the preload directory. A bad archive is logged and skipped.
 func (r *Runtime) loadImages(ctx context.Context) error {
 	client, err := Connect(ctx, r.cfg.SocketPath())
 	if err != nil {
@@ -43,8 +42,7 @@ func (r *Runtime) loadImages(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// ensureNamespace creates Kubernetes' namespace and notes the snapshotter in
-// it, for clients that are told none.
+// ensureNamespace creates Kubernetes' containerd namespace and sets its default snapshotter.
 func ensureNamespace(ctx context.Context, client *containerd.Client, snapshotter string) error {
 	labels := map[string]string{defaults.DefaultSnapshotterNSLabel: snapshotter}
 	err := client.NamespaceService().Create(ctx, Namespace, labels)
@@ -57,7 +55,7 @@ func ensureNamespace(ctx context.Context, client *containerd.Client, snapshotter
 	return nil
 }
 
-// preloaded is what is known of an archive that was imported.
+// preloaded is the record of an imported archive.
 type preloaded struct {
 	Size     int64     `json:"size"`
 	Modified time.Time `json:"modified"`
@@ -100,7 +98,7 @@ func (r *Runtime) preload(ctx context.Context, client *containerd.Client) {
 	}
 }
 
-// archivesIn lists the image archives of a directory; none if it is not there.
+// archivesIn lists the image archives in a directory, which may be missing.
 func archivesIn(dir string) map[string]fs.FileInfo {
 	out := map[string]fs.FileInfo{}
 	entries, err := os.ReadDir(dir)

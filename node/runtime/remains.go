@@ -12,12 +12,12 @@ import (
 	"github.com/mootkube/moot/node/reset"
 )
 
-// endPatience is how long containers may take to end: they may have data outside
-// of what is removed.
-const endPatience = 10 * time.Second
+// stopTimeout is how long containers may take to stop. They may have data that a reset does not
+// remove.
+const stopTimeout = 10 * time.Second
 
-// Remains lists the pods that run, and what the runtime made outside of its data
-// and state directories. It needs neither a server nor its databases.
+// Remains lists what a reset removes: running pods, and the runtime's files outside its data and
+// state directories. It needs neither the server nor its databases.
 func Remains(cfg Config) ([]reset.Item, error) {
 	shims, err := cfg.shims()
 	if err != nil {
@@ -30,19 +30,19 @@ func Remains(cfg Config) ([]reset.Item, error) {
 	return append(items, reset.File("network plugin", cfg.PluginFile())...), nil
 }
 
-// PluginFile is the network plugin, among those of others.
+// PluginFile returns the path of the network plugin.
 func (c *Config) PluginFile() string { return filepath.Join(c.CNIBinDir, pluginName) }
 
-// shims are the processes that hold this runtime's containers, one a pod. They
-// are told by the runtime's socket among their arguments: other runtimes on the
-// machine have shims of the same name, and those in containers the same socket.
+// shims returns this runtime's shim processes, one for each pod. The name alone does not identify
+// them, since other runtimes use it too, so it checks the socket argument. It skips shims inside
+// containers, whose socket may have the same path.
 func (c *Config) shims() ([]reset.Process, error) {
 	all, err := reset.Processes()
 	if err != nil {
 		return nil, err
 	}
 	found := slices.DeleteFunc(all, func(p reset.Process) bool { return !c.isShim(p) || !p.Near() })
-	// A process that a shim has just forked looks like it until it runs its program.
+	// A child that a shim has just forked looks like the shim until it calls exec.
 	return slices.DeleteFunc(slices.Clone(found), func(p reset.Process) bool {
 		return slices.ContainsFunc(found, func(shim reset.Process) bool { return shim.PID == p.Parent })
 	}), nil
@@ -53,8 +53,8 @@ func (c *Config) isShim(p reset.Process) bool {
 	return filepath.Base(p.Args[0]) == shimName && i >= 0 && i+1 < len(p.Args) && p.Args[i+1] == c.SocketPath()
 }
 
-// OthersRunPods reports whether another runtime has containers in the cgroups whose
-// paths begin with groups. They run on when the kubelet that made them is stopped.
+// OthersRunPods reports whether another runtime has containers in cgroups whose paths begin with
+// groups. Such containers keep running after their kubelet has stopped.
 func OthersRunPods(cfg Config, groups string) (bool, error) {
 	all, err := reset.Processes()
 	if err != nil {
@@ -70,7 +70,7 @@ func OthersRunPods(cfg Config, groups string) (bool, error) {
 	}), nil
 }
 
-// endPods ends the containers before their shims, which would leave them behind.
+// endPods stops the containers first: killing a shim would leave its containers running.
 func (c *Config) endPods(ctx context.Context) error {
 	for {
 		shims, err := c.shims()
@@ -81,7 +81,7 @@ func (c *Config) endPods(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := reset.End(ctx, reset.Descendants(all, shims), endPatience); err != nil {
+		if err := reset.End(ctx, reset.Descendants(all, shims), stopTimeout); err != nil {
 			return err
 		}
 		if err := reset.Kill(ctx, shims); err != nil {

@@ -12,9 +12,8 @@ import (
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 )
 
-// Remove takes the name of an image away, and the image with its last name. It
-// refuses while a pod uses the image, unless it is forced. name may be an ID,
-// which stands for all names. It returns the names that are gone.
+// Remove deletes a name of an image, and the image with its last name. An ID stands for all names.
+// It fails while a pod uses the image, unless force is set. It returns the deleted names.
 func Remove(ctx context.Context, socket, name string, force bool) ([]string, error) {
 	client, err := Connect(ctx, socket)
 	if err != nil {
@@ -71,9 +70,9 @@ func Remove(ctx context.Context, socket, name string, force bool) ([]string, err
 	return removed, nil
 }
 
-// refsToRemove lists the references that go with a name. One of several tags of a
-// repository goes alone; its last tag, or a digest, takes all of the repository.
-// Once no tag is left everything goes, as it does by ID.
+// refsToRemove lists the references to delete for a name. If the repository has other tags, that is
+// only the tag. For the last tag or a digest, it is all references of the repository. If no tag
+// would be left, or for an ID, it is all references.
 func refsToRemove(img *cri.Image, name string) []string {
 	refs := slices.Concat(img.GetRepoTags(), img.GetRepoDigests())
 	all := append(slices.Clone(refs), img.GetId())
@@ -132,8 +131,8 @@ func podsUsing(ctx context.Context, runtime cri.RuntimeServiceClient, id string)
 	return out, nil
 }
 
-// PreloadedFrom returns the archive below a data directory that brings an image
-// back when the daemon starts, "" if none does.
+// PreloadedFrom returns the archive in the data directory from which the daemon imports the image
+// again at its next start, or "" if there is none.
 func PreloadedFrom(dataDir, name string) string {
 	cfg := Config{DataDir: dataDir}
 	known, err := readPreloaded(cfg.preloadRecord())

@@ -1,25 +1,23 @@
-// Package runtime is the node's container runtime: containerd's server inside
-// the daemon, the images it starts from, and the small helper binary it runs.
+// Package runtime is the node's container runtime: containerd embedded in the daemon, its images,
+// and the helper binary that is its shim and network plugin.
 //
-// Data flow: kubelet (or crictl, ctr, nerdctl) speaks CRI and containerd's own
-// API over one unix socket; the server keeps content, snapshots and metadata
-// under the data directory and running state under the state directory; each
-// pod's containers belong to a shim process started from the helper binary,
-// which outlives the daemon and is found again by the next one. Images come
-// from registries by way of CRI, from Import, and from the archives in the
-// preload directory.
+// The kubelet, crictl, ctr and nerdctl use CRI and containerd's own API on one unix socket.
+// containerd keeps content, snapshots and metadata in the data directory, and runtime state in the
+// state directory. Each pod has a shim process, which outlives the daemon and is found again by the
+// next one.
 //
-// A runtime that the user runs beside the daemon, an [External], may do all this in
-// its place: then the daemon only gives it the network plugin, and finds it by the
-// same socket.
+// Images come from registries, from other members (peer_pull.go), from [Import] and from archives
+// in the preload directory.
 //
-// Goroutines: Run owns the server's life. containerd's own goroutines live
-// until the process ends: since its registries belong to the process, Run is
-// called once in one.
+// The user may run an [External] runtime instead. The daemon then only installs the network plugin
+// and links its own socket path to that runtime.
 //
-// It refuses to install signal handlers, to open a TCP port, to load what a
-// node does not need (NRI, tracing, metrics, debug, other snapshotters), and
-// to touch containers when the daemon stops.
+// containerd's goroutines and plugin registry live until the process ends, so [Runtime.Run] is
+// called only once in a process.
+//
+// The package installs no signal handlers, opens no TCP port, loads no unneeded plugins (NRI,
+// tracing, metrics, debug, other snapshotters), and leaves containers running when the daemon
+// stops.
 package runtime
 
 import (
@@ -43,13 +41,13 @@ import (
 // Namespace is the containerd namespace of everything that Kubernetes runs.
 const Namespace = "k8s.io"
 
-// ErrNoRunc says that no runc was found in PATH.
+// ErrNoRunc means that runc was not found in PATH.
 var ErrNoRunc = errors.New("runc is not in PATH: install the package runc")
 
-// maxSocketDir is what a shim's socket name leaves of a unix socket path.
+// maxSocketDir is the longest directory, in bytes, in which a shim's socket path is still valid.
 const maxSocketDir = 42
 
-// Config says where the runtime keeps things and how it runs containers.
+// Config sets the runtime's paths and how it runs containers.
 type Config struct {
 	// DataDir is the daemon's data directory. The runtime uses containerd/,
 	// bin/ and images/ in it.
@@ -71,16 +69,15 @@ type Config struct {
 	RegistryDirs []string
 	// CNIConfDir is read for the pod network's configuration.
 	CNIConfDir string
-	// CNIBinDir is where network plugins are, ours is installed among them.
+	// CNIBinDir is the directory of network plugins. Ours is installed there.
 	CNIBinDir string
-	// Helper is a program to install as containerd's shim and as the network
-	// plugin, in place of the small helper binary that is built in.
+	// Helper is a program to install as containerd's shim and as the network plugin, instead of the
+	// embedded helper binary.
 	Helper string
 	// Peers, if not nil, is used to fetch images from other members and to serve
 	// this node's images to them. An [External] runtime ignores it.
 	Peers *peerimage.Exchange
-	// Log receives containerd's log too: its warnings and errors as they are,
-	// its information as debug.
+	// Log also receives containerd's log. Its info level becomes debug.
 	Log *slog.Logger
 }
 
@@ -97,7 +94,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate reports the first thing that is wrong.
+// Validate returns the first problem in the configuration.
 func (c *Config) Validate() error {
 	for name, dir := range map[string]string{
 		"data": c.DataDir, "state": c.StateDir, "CNI configuration": c.CNIConfDir, "CNI plugin": c.CNIBinDir,
@@ -128,7 +125,7 @@ func (c *Config) SocketPath() string {
 	return filepath.Join(c.StateDir, "containerd.sock")
 }
 
-// eventSocket is where shims report what happens to containers.
+// eventSocket is where shims send container events.
 func (c *Config) eventSocket() string { return c.SocketPath() + ".ttrpc" }
 
 // pauseRepository is the name of the pause image without its tag.
@@ -155,7 +152,7 @@ type Runtime struct {
 	snapshotter string // in use; set when the server is built
 }
 
-// New checks the configuration and what the host must have. It starts nothing.
+// New checks the configuration and the host's prerequisites. It starts nothing.
 func New(cfg Config) (*Runtime, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -169,9 +166,8 @@ func New(cfg Config) (*Runtime, error) {
 	return &Runtime{cfg: cfg, ready: make(chan struct{}), fatal: make(chan error, 1)}, nil
 }
 
-// Ready is closed when pods can be started: CRI answers, the containers that
-// outlived the last daemon are known again, and the pause image and preloaded
-// images are there.
+// Ready is closed when pods can be started: CRI answers, running containers are recovered, and the
+// pause image and preloaded images are imported.
 func (r *Runtime) Ready() <-chan struct{} { return r.ready }
 
 // Run serves until ctx is done. Containers and their shims stay when it
@@ -214,8 +210,8 @@ func (r *Runtime) Run(ctx context.Context) error {
 	}
 }
 
-// install puts the helper binary where shims and pod networks are started
-// from, and drops versions of it that nothing uses any more.
+// install installs the helper binary as the shim and the network plugin, and removes unused
+// versions of it.
 func (r *Runtime) install() error {
 	dir := filepath.Join(r.cfg.DataDir, "bin")
 	bin, err := "", error(nil)
@@ -227,7 +223,7 @@ func (r *Runtime) install() error {
 	if err != nil {
 		return err
 	}
-	// A file system that forbids it is better noticed here than by every pod.
+	// Detect a noexec mount here, instead of failing for every pod.
 	if err := exec.Command(bin, "-v").Run(); err != nil {
 		return fmt.Errorf("run %s: %w: is the data directory mounted noexec?", bin, err)
 	}
@@ -295,7 +291,7 @@ func (r *Runtime) start(ctx context.Context) (*server.Server, error) {
 	}
 }
 
-// build makes the server. A damaged database may make it panic.
+// build creates the server. A damaged database may make containerd panic.
 func build(ctx context.Context, cfg *srvconfig.Config) (srv *server.Server, err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -305,7 +301,7 @@ func build(ctx context.Context, cfg *srvconfig.Config) (srv *server.Server, err 
 	return server.New(ctx, cfg)
 }
 
-// open serves the API, to root alone.
+// open serves the API, to root only.
 func (r *Runtime) open(ctx context.Context, srv *server.Server) error {
 	if err := srv.Start(ctx); err != nil {
 		return fmt.Errorf("serve containerd: %w", err)
@@ -333,11 +329,11 @@ func (r *Runtime) cleanMounts() {
 	}
 }
 
-// adoptLog sends containerd's log to ours. Where containerd would end the
-// process, Run returns an error instead.
+// adoptLog sends containerd's log to ours. If containerd tries to exit the process, Run returns an
+// error instead.
 //
-// While the server is built only warnings pass: it would set klog's verbosity,
-// which belongs to the daemon, to its own.
+// While the server is built, the level is warning: containerd would copy a higher verbosity to
+// klog, which belongs to the daemon.
 func (r *Runtime) adoptLog() {
 	std := logrus.StandardLogger()
 	std.SetOutput(discard{})
@@ -356,7 +352,7 @@ func (r *Runtime) adoptLog() {
 	}
 }
 
-// settleLog lets everything pass that the logger wants.
+// settleLog sets containerd's log level from ours, once the server is built.
 func (r *Runtime) settleLog() {
 	r.hook.building.Store(false)
 	if r.cfg.Log.Enabled(context.Background(), slog.LevelDebug) {

@@ -18,13 +18,12 @@ const (
 	snapshotterNative  = "native"
 )
 
-// statsPeriod is how often containerd samples each container's CPU on its own
-// account, with a call to its shim. Kubelet reads cgroups itself, so the
-// samples serve crictl alone; every second, upstream's default, costs more
-// than all the rest of an idle node's runtime.
+// statsPeriod is how often containerd samples each container's CPU, with a call to its shim. The
+// kubelet reads cgroups itself, so only crictl uses the samples. Upstream's default of one second
+// costs more than the rest of an idle runtime.
 const statsPeriod = "1m"
 
-// serverConfig is containerd's configuration file, as a value.
+// serverConfig returns containerd's configuration.
 func (c *Config) serverConfig(snapshotter string) (*srvconfig.Config, error) {
 	limitOOM, err := lacksCapability(unix.CAP_SYS_RESOURCE)
 	if err != nil {
@@ -34,8 +33,7 @@ func (c *Config) serverConfig(snapshotter string) (*srvconfig.Config, error) {
 		Version: version.ConfigVersion,
 		Root:    c.rootDir(),
 		State:   c.runDir(),
-		// In the order they depend on each other, so that the error is that of
-		// the first that fails.
+		// In dependency order, so that the error names the first plugin that fails.
 		RequiredPlugins: []string{
 			"io.containerd.content.v1.content",
 			"io.containerd.snapshotter.v1." + snapshotter,
@@ -48,7 +46,7 @@ func (c *Config) serverConfig(snapshotter string) (*srvconfig.Config, error) {
 			"io.containerd.server.v1.grpc",
 			"io.containerd.server.v1.ttrpc",
 		},
-		// Counters that nobody reads and that cost on every call.
+		// Nobody reads these counters, and they slow down every call.
 		DisabledPlugins: []string{
 			"io.containerd.metrics.v1.grpc-prometheus",
 			"io.containerd.metrics.v1.grpc-otel",
@@ -60,8 +58,8 @@ func (c *Config) serverConfig(snapshotter string) (*srvconfig.Config, error) {
 			"io.containerd.cri.v1.images":     c.imageConfig(snapshotter),
 			"io.containerd.cri.v1.runtime":    c.criConfig(limitOOM),
 			"io.containerd.transfer.v1.local": c.transferConfig(snapshotter),
-			// Layers must be on disk before their image is known, or a power
-			// cut leaves images with empty files.
+			// Layers must be on disk before their image is recorded, or a power loss leaves images
+			// with empty files.
 			"io.containerd.service.v1.diff-service": map[string]any{"sync_fs": true},
 		},
 	}, nil
@@ -118,8 +116,8 @@ func (c *Config) transferConfig(snapshotter string) map[string]any {
 	}
 }
 
-// pickSnapshotter takes overlayfs where the data directory's file system carries
-// it. The native one copies every layer and serves anywhere.
+// pickSnapshotter uses overlayfs if the data directory's file system supports it. The native
+// snapshotter works anywhere, but copies every layer.
 func (c *Config) pickSnapshotter() (string, error) {
 	if c.Snapshotter != "" {
 		return c.Snapshotter, nil
@@ -135,8 +133,8 @@ func (c *Config) pickSnapshotter() (string, error) {
 	return snapshotterOverlay, nil
 }
 
-// SystemdCgroups says whether cgroups belong to systemd on this host, so that
-// others must ask it for theirs: with systemd as process 1 and cgroup v2 alone.
+// SystemdCgroups reports whether systemd manages the cgroups of this host: it is the init system,
+// and only cgroup v2 is mounted.
 func SystemdCgroups() bool {
 	if cgroups.Mode() != cgroups.Unified {
 		return false
