@@ -15,6 +15,7 @@ const (
 	ProtocolStore   = "moot-store"   // replication
 	ProtocolHistory = "moot-terms"   // the shared history
 	ProtocolPrimary = "moot-primary" // the primary component
+	ProtocolImages  = "moot-images"  // container images
 	ProtocolJoin    = "moot-join"    // a node that is not a member yet; the client is unauthenticated
 )
 

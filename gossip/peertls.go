@@ -21,7 +21,7 @@ func serverTLS(identity func() (*tls.Certificate, *x509.CertPool, error)) *tls.C
 				return nil, fmt.Errorf("%w: %d protocols offered", errNotMember, len(hello.SupportedProtos))
 			}
 			protocol := hello.SupportedProtos[0]
-			if !slices.Contains([]string{ProtocolGossip, ProtocolStore, ProtocolHistory, ProtocolPrimary, ProtocolJoin}, protocol) {
+			if !slices.Contains([]string{ProtocolGossip, ProtocolStore, ProtocolHistory, ProtocolPrimary, ProtocolImages, ProtocolJoin}, protocol) {
 				return nil, fmt.Errorf("%w: unknown protocol", errNotMember)
 			}
 			cert, roots, err := identity()
