@@ -77,6 +77,7 @@ type Config struct {
 	RuntimeEndpoint string
 
 	RegistryDir string // containerd hosts.toml tree with mirrors and CAs
+	PeerImages  bool   // fetch images from other members, and serve images to them
 
 	// Extra "key=value" flags for the upstream components.
 	APIServerArgs  []string
@@ -112,6 +113,7 @@ func DefaultConfig() Config {
 		APIPort:        6443,
 		CgroupDriver:   "auto",
 		RegistryDir:    "/etc/moot/certs.d",
+		PeerImages:     true,
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/mootkube/moot/gossip/primary"
 	"github.com/mootkube/moot/gossip/store"
 	"github.com/mootkube/moot/node/join"
+	"github.com/mootkube/moot/node/peerimage"
 	"github.com/mootkube/moot/node/pki"
 )
 
@@ -32,6 +33,7 @@ type replica struct {
 	schemas  *schemas
 	seeds    *join.Seeds
 	once     *runOnce
+	images   *peerimage.Exchange // nil if images are not shared
 }
 
 func (c *Config) storeDir() string { return filepath.Join(c.DataDir, "store") }
@@ -78,6 +80,7 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 		return nil, errors.Join(err, db.Close())
 	}
 	gossipCfg.Handlers = map[string]func(context.Context, net.Conn){gossip.ProtocolPrimary: r.once.agent.Serve}
+	n.shareImages(r, &gossipCfg)
 	if r.agent, err = gossip.New(gossipCfg); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}

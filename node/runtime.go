@@ -140,11 +140,11 @@ func (n *Node) externalRuntimeComponent(ctx context.Context, cfg runtime.Config)
 	}}, nil
 }
 
-func (n *Node) runtimeComponent(ctx context.Context) (component, error) {
+func (n *Node) runtimeComponent(ctx context.Context, r *replica) (component, error) {
 	cfg := runtime.DefaultConfig()
 	cfg.Log, cfg.Version = n.log, Version
 	cfg.DataDir, cfg.StateDir, cfg.Socket = n.cfg.DataDir, n.cfg.StateDir, n.cfg.RuntimeSocket()
-	cfg.RegistryDirs = []string{n.cfg.RegistryDir}
+	cfg.RegistryDirs, cfg.Peers = []string{n.cfg.RegistryDir}, r.images
 	cfg.SystemdCgroup = n.systemdCgroup()
 	if !runtime.HasHelper() {
 		cfg.Helper = n.cfg.Program

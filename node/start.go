@@ -38,7 +38,7 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	if err != nil {
 		return err
 	}
-	runtimeComponent, err := n.runtimeComponent(ctx)
+	runtimeComponent, err := n.runtimeComponent(ctx, r)
 	if err != nil {
 		return err
 	}
