@@ -581,7 +581,7 @@ func TestStability(t *testing.T) {
 		put(t, c.Nodes[1], "/k/a", `{"a":1}`)
 		simulate.Pass(10 * time.Second)
 		if v := c.Nodes[0].Memory().Stable(); len(v) > 0 {
-			t.Errorf("%v is called stable by one that is not in the register, which may lack others too", v)
+			t.Errorf("%v is called stable by one that has no member record, which may lack others too", v)
 		}
 		register(t, c.Nodes[0], c.Nodes...)
 		await(t, 10*time.Second, "everything is stable everywhere", func() bool {

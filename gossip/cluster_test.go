@@ -213,7 +213,7 @@ func TestPartitionAndHeal(t *testing.T) {
 		}
 		await(t, 5*time.Second, "each side is equal", func() bool { return equal(small) && equal(large) })
 		if equal(c.Nodes) {
-			t.Error("the cut let changes through")
+			t.Error("the partition let changes through")
 		}
 		simulate.Pass(time.Minute)
 		c.Net.Heal()

@@ -85,14 +85,14 @@ func TestStartTimesConvergeInUptimeOrder(t *testing.T) {
 			}
 		}
 		if all[len(all)-1] != first {
-			t.Fatalf("round %d: the oldest changed its birth", round)
+			t.Fatalf("round %d: the oldest changed its start time", round)
 		}
 		if most := len(all) * (len(all) - 1) / 2; changes > most {
 			t.Errorf("round %d: %d changes among %d", round, changes, len(all))
 		}
 		for i := 1; i < len(all); i++ {
 			if all[i-1].startTime <= all[i].startTime {
-				t.Fatalf("round %d: births %v are not in the order of ages", round, all)
+				t.Fatalf("round %d: start times %v are not in the order of ages", round, all)
 			}
 		}
 	}

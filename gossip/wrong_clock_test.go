@@ -143,22 +143,22 @@ func TestClockInThePastAlone(t *testing.T) {
 func TestClockInTheFuture(t *testing.T) {
 	inBubble(t, 4, func(t *testing.T, c *simulate.Cluster) {
 		wrongAtStart(c, "n2", tenYears, tenYears)
-		births := map[string]crdt.Stamp{}
+		startTimes := map[string]crdt.Stamp{}
 		for _, n := range c.Nodes {
 			if err := n.Start(c.Nodes[0].Addr, c.Nodes[1].Addr); err != nil {
 				t.Fatal(err)
 			}
 			for _, m := range n.Agent.Members() {
 				if m.Self {
-					births[m.Name] = m.Birth
+					startTimes[m.Name] = m.Birth
 				}
 			}
 			simulate.Pass(10 * time.Second)
 		}
 		await(t, 10*time.Second, "cluster forms", func() bool { return whole(c.Nodes) })
 		for _, m := range c.Nodes[3].Agent.Members()[:2] {
-			if m.Birth != births[m.Name] {
-				t.Errorf("%s has changed its birth", m.Name)
+			if m.Birth != startTimes[m.Name] {
+				t.Errorf("%s has changed its start time", m.Name)
 			}
 		}
 		lead(t, c, "n1", "n2", "n3", "n4")

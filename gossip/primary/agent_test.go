@@ -33,7 +33,7 @@ func TestTie(t *testing.T) {
 	}{{TieLeader, "ab", "a"}, {"node:c", "cd", "d"}, {"node:x", "ab", "a"}, {TieNone, "", ""}} {
 		t.Run(string(test.tieBreaker), func(t *testing.T) {
 			simulate(t, "abcd", test.tieBreaker, 'd', func(c *cluster) {
-				c.cut("cd")
+				c.partition("cd")
 				c.settles(test.primary, test.running)
 			})
 		})
@@ -43,7 +43,7 @@ func TestTie(t *testing.T) {
 func TestWitnessChoosesOneSide(t *testing.T) {
 	simulate(t, "ab", TieWitness, 'a', func(c *cluster) {
 		c.witness.fail(errors.New("witness is down"))
-		c.cut("b")
+		c.partition("b")
 		c.settles("", "")
 		c.says('b', "witness is down")
 		c.kill("a")
@@ -57,7 +57,7 @@ func TestWitnessChoosesOneSide(t *testing.T) {
 
 func TestMinorityCannotConfirmOrLeave(t *testing.T) {
 	simulate(t, "abc", TieLeader, 'a', func(c *cluster) {
-		c.cut("a")
+		c.partition("a")
 		if c.machines['a'].agent.Confirm(c.t.Context()) == nil || c.leave("a") == nil {
 			c.t.Error("a acts as if it were primary")
 		}
@@ -159,11 +159,11 @@ func TestFailingDiskExcludesOnlyItsNode(t *testing.T) {
 
 func TestPausedClockDoesNotKeepAPod(t *testing.T) {
 	simulate(t, "abc", TieLeader, 'c', func(c *cluster) {
-		c.cut("c")
+		c.partition("c")
 		c.settles("ab", "a")
 		f := &c.machines['c'].fence
 		f.with(func() { f.runs, f.deadline = true, f.clock()+testLease })
-		c.cut("")
+		c.partition("")
 		c.settles("abc", "a")
 	})
 }
@@ -200,7 +200,7 @@ func TestRandomFaults(t *testing.T) {
 					c.randomFault(random)
 					pass(time.Millisecond << random.IntN(15))
 				}
-				c.cut("")
+				c.partition("")
 				c.start(c.all)
 				pass(2 * testLease)
 				if c.primary() != c.all || len(c.running()) != 1 {
@@ -217,7 +217,7 @@ func (c *cluster) randomFault(random *rand.Rand) {
 	m := c.machines[rune(name[0])]
 	switch random.IntN(12) {
 	case 0, 1:
-		c.cut(name + pick())
+		c.partition(name + pick())
 	case 2:
 		c.kill(name)
 	case 3:
@@ -231,7 +231,7 @@ func (c *cluster) randomFault(random *rand.Rand) {
 	case 7:
 		c.witness.fail([]error{nil, errors.New("witness is down")}[random.IntN(2)])
 	case 8, 9:
-		c.cut("")
+		c.partition("")
 	default:
 		c.start(c.all)
 	}

@@ -24,9 +24,9 @@ type cluster struct {
 	machines   map[rune]*machine
 	streams    sync.WaitGroup
 
-	mu      sync.Mutex
-	changed chan struct{}
-	cutOff  string
+	mu       sync.Mutex
+	changed  chan struct{}
+	isolated string
 }
 
 type machine struct {
@@ -56,7 +56,7 @@ func simulate(t *testing.T, all string, tieBreaker TieBreaker, holder rune, scri
 			}}
 		}
 		defer c.streams.Wait()
-		defer c.cut("")
+		defer c.partition("")
 		defer c.kill(all)
 		c.start(all)
 		pass(2 * time.Second)
@@ -81,10 +81,10 @@ func (c *cluster) change(apply func()) {
 	c.changed = make(chan struct{})
 }
 
-func (c *cluster) cut(side string) { c.change(func() { c.cutOff = side }) }
+func (c *cluster) partition(side string) { c.change(func() { c.isolated = side }) }
 
 func (c *cluster) linkedLocked(a, b rune) bool {
-	return strings.ContainsRune(c.cutOff, a) == strings.ContainsRune(c.cutOff, b)
+	return strings.ContainsRune(c.isolated, a) == strings.ContainsRune(c.isolated, b)
 }
 
 func (c *cluster) upstream(self rune) (string, <-chan struct{}) {

@@ -30,7 +30,7 @@ type member struct {
 	runner             *Runner // nil before the first start
 	id                 *pki.PeerIdentity
 	leads              bool
-	listed             func() // called when the register has been read, if set
+	listed             func() // called when the member records have been read, if set
 }
 
 func newReplicas(t testing.TB, names ...string) *replicas {
