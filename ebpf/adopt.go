@@ -8,31 +8,31 @@ import (
 	"slices"
 )
 
-// found is what the maps hold of a frontend besides its service.
-type found struct {
+// adopted is a frontend's entry with the slots and sources read from the maps.
+type adopted struct {
 	*entry
 	slots   []backend
 	sources []sourceKey
 }
 
-// adopt reads what the maps hold, and deletes what no frontend uses: a process
-// that ended between two writes leaves such.
+// adopt reads the maps and deletes the entries that no frontend uses. A process that ended between
+// two writes leaves such entries.
 func (b *Balancer) adopt() error {
-	byID, bySet := map[uint32]*found{}, map[uint32]*found{}
+	byID, bySet := map[uint32]*adopted{}, map[uint32]*adopted{}
 	err := list(b.coll.Maps["moot_services"], func(key frontendKey, value frontendValue) {
 		svc := value.Service
 		e := &entry{service: svc}
-		f := &found{entry: e}
+		f := &adopted{entry: e}
 		if svc.Flags&serviceNear != 0 {
 			f.slots = value.slots()
 		}
-		b.held[key], byID[svc.ID], bySet[svc.Set] = e, f, f
+		b.entries[key], byID[svc.ID], bySet[svc.Set] = e, f, f
 		b.next = max(b.next, svc.ID+1, svc.Set+1)
 	})
 	if err != nil {
 		return fmt.Errorf("adopt services: %w", err)
 	}
-	var rest remains
+	var rest garbage
 	err = errors.Join(
 		list(b.coll.Maps["moot_slots"], func(key slotKey, to backend) {
 			b.next = max(b.next, key.Set+1)
@@ -80,15 +80,14 @@ func (b *Balancer) adopt() error {
 	if err != nil {
 		return fmt.Errorf("adopt maps: %w", err)
 	}
-	for key, e := range b.held {
+	for key, e := range b.entries {
 		b.recognize(key, bySet[e.service.Set])
 	}
 	return b.clear(&rest)
 }
 
-// recognize gives the entry the digest that it would have been written with, if
-// what was found is whole.
-func (b *Balancer) recognize(key frontendKey, f *found) {
+// recognize computes the digest of an adopted entry, if the entry is complete.
+func (b *Balancer) recognize(key frontendKey, f *adopted) {
 	slots := distinct(f.slots)
 	members := hasMembers(key, f.service)
 	size := len(slots)

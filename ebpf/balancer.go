@@ -19,20 +19,20 @@ import (
 
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -target bpfel -no-global-types -cc clang -strip llvm-strip -cflags "-O2 -g -Wall -Werror -mcpu=v3 -I/usr/include/x86_64-linux-gnu" sock bpf/sock.c
 
-// Config says where a [Balancer] works.
+// Config configures a [Balancer].
 type Config struct {
 	Cgroup string // cgroup v2 directory whose processes' sockets are balanced
-	Pins   string // directory on a bpffs, made if missing: programs, links and maps live on there
-	// Addresses of this node that its pods reach, one of each family: datagrams to
-	// Services that nobody serves are refused there.
+	Pins   string // directory on a bpffs for programs, links and maps; created if missing
+	// Addresses has one address per family at which pods reach this node. Datagrams to a Service
+	// without backends are sent to a closed port there.
 	Addresses     []netip.Addr
-	NoTCX         bool // attach to devices by clsact filters, as kernels before 6.6 need
-	XDP           bool // lead packets on in the driver of a device, where it can
-	NoSockDestroy bool // destroy sockets by sock_diag, as kernels before 6.5 need
+	NoTCX         bool // attach with clsact filters, as kernels before 6.6 require
+	XDP           bool // forward packets in the network driver where possible
+	NoSockDestroy bool // destroy sockets with sock_diag, as kernels before 6.5 require
 	Log           *slog.Logger
 }
 
-// Validate says what is missing.
+// Validate returns an error if a required field is missing.
 func (c Config) Validate() error {
 	switch {
 	case c.Cgroup == "":
@@ -45,19 +45,19 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Balancer keeps the maps of the programs that balance Services. Its methods may
-// be called concurrently. What it holds in the kernel outlives it.
+// Balancer maintains the maps of the programs that balance Services. Its methods may be called
+// concurrently. Its kernel state outlives it.
 type Balancer struct {
 	cfg     Config
 	coll    *ebpf.Collection
 	packets *packets
 
 	mu       sync.Mutex
-	held     map[frontendKey]*entry
-	next     uint32 // the next id or set that no entry has
+	entries     map[frontendKey]*entry
+	next     uint32 // the next unused frontend ID or set number
 	seed     maphash.Seed
 	attached bool
-	revived  bool // a Service for datagrams that nobody served has a backend
+	revived  bool // a UDP Service without backends got one
 
 	destroying sync.Mutex
 	iterators  *iterators // nil before they are first needed, or without bpf_sock_destroy
@@ -71,23 +71,23 @@ var sharedMaps = [...]string{
 
 const sockPrefix = "sock_"
 
-// Open loads the programs, or adopts what is pinned: maps of the same layout are
-// kept with what they hold, and the programs replaced without a gap. Maps of
-// another layout are made anew, and then the programs before serve from theirs
-// until the first [Balancer.Resync]. It must be called in the node's network
-// namespace. A refusal of the kernel's verifier is an [*ebpf.VerifierError].
+// Open loads the programs and adopts the pinned state. Maps with the same layout keep their
+// content, and the programs are replaced without a gap. Maps with another layout are recreated; the
+// old programs then serve from the old maps until the first [Balancer.Resync]. Open must be called
+// in the node's network namespace. If the verifier rejects a program, the error is an
+// [*ebpf.VerifierError].
 func Open(cfg Config) (*Balancer, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	if err := os.MkdirAll(cfg.Pins, 0o700); err != nil {
-		return nil, fmt.Errorf("make directory for pins: %w", err)
+		return nil, fmt.Errorf("create directory for pins: %w", err)
 	}
 	coll, err := loadSockets(cfg)
 	if err != nil {
 		return nil, err
 	}
-	b := &Balancer{cfg: cfg, coll: coll, held: map[frontendKey]*entry{}, next: 1, seed: maphash.MakeSeed()}
+	b := &Balancer{cfg: cfg, coll: coll, entries: map[frontendKey]*entry{}, next: 1, seed: maphash.MakeSeed()}
 	if b.packets, err = openPackets(cfg, coll.Maps); err != nil {
 		coll.Close()
 		return nil, err
@@ -95,7 +95,7 @@ func Open(cfg Config) (*Balancer, error) {
 	if err := b.adopt(); err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
-	wait, err := b.othersServe()
+	wait, err := b.attachedUseOldMaps()
 	if err == nil && !wait {
 		err = b.attach()
 	}
@@ -113,11 +113,11 @@ func loadSockets(cfg Config) (*ebpf.Collection, error) {
 	}
 	coll, err := load("socket programs", spec, opts)
 	if errors.Is(err, ebpf.ErrMapIncompatible) {
-		cfg.Log.Info("maps are made anew: their layout is another", "err", err)
+		cfg.Log.Info("recreating eBPF maps because their layout changed", "err", err)
 		if err := removePins(cfg.Pins, sharedMaps[:]); err != nil {
 			return nil, err
 		}
-		if spec, err = sockSpec(cfg); err != nil { // what is not pinned any more has no say in sizes
+		if spec, err = sockSpec(cfg); err != nil { // the removed pins no longer determine the sizes
 			return nil, err
 		}
 		coll, err = load("socket programs", spec, opts)
@@ -125,10 +125,10 @@ func loadSockets(cfg Config) (*ebpf.Collection, error) {
 	return coll, err
 }
 
-// othersServe says whether the programs that are attached use maps of another
-// layout. The pins do not tell: those of the maps made anew may be of a process
-// that ended before it had filled them.
-func (b *Balancer) othersServe() (bool, error) {
+// attachedUseOldMaps reports whether the attached programs use other maps than the pinned ones. The
+// pins alone cannot show that: a process may have recreated the maps and ended before it filled
+// them.
+func (b *Balancer) attachedUseOldMaps() (bool, error) {
 	l, err := link.LoadPinnedLink(filepath.Join(b.cfg.Pins, sockPrefix+"connect4"), nil)
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
@@ -159,7 +159,7 @@ func (b *Balancer) othersServe() (bool, error) {
 	return ok && !slices.Contains(maps, id), nil
 }
 
-// sockSpec is what the socket programs are loaded from, in this network namespace.
+// sockSpec returns the spec of the socket programs for this network namespace.
 func sockSpec(cfg Config) (*ebpf.CollectionSpec, error) {
 	spec, err := loadSock()
 	if err != nil {
@@ -189,9 +189,8 @@ func sockSpec(cfg Config) (*ebpf.CollectionSpec, error) {
 	return spec, setSizes(spec, cfg.Pins)
 }
 
-// load puts the programs into the kernel. What the verifier says against one is
-// in the error, as [*ebpf.VerifierError]; %+v of that shows all of its log. Maps
-// that replace those of spec keep their sizes.
+// load loads the programs into the kernel. A rejection by the verifier is an [*ebpf.VerifierError];
+// format it with %+v to see the whole log. Replacement maps keep their sizes.
 func load(what string, spec *ebpf.CollectionSpec, opts ebpf.CollectionOptions) (*ebpf.Collection, error) {
 	for name, m := range opts.MapReplacements {
 		spec.Maps[name].MaxEntries = m.MaxEntries()
@@ -203,7 +202,7 @@ func load(what string, spec *ebpf.CollectionSpec, opts ebpf.CollectionOptions) (
 	return coll, nil
 }
 
-// netnsCookie returns what the programs know this network namespace by.
+// netnsCookie returns the number by which the programs identify this network namespace.
 func netnsCookie() (uint64, error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -217,7 +216,7 @@ func netnsCookie() (uint64, error) {
 	return cookie, nil
 }
 
-// attach replaces the programs that are attached by these, or attaches these.
+// attach attaches the socket programs, or replaces those already attached.
 func (b *Balancer) attach() error {
 	info, err := os.Stat(b.cfg.Cgroup)
 	if err != nil {
@@ -254,7 +253,7 @@ func (b *Balancer) attachHook(hook string, kind ebpf.AttachType, cgroup uint64) 
 			}
 			return nil
 		}
-		if err := old.Unpin(); err != nil { // of a cgroup that is gone, or another
+		if err := old.Unpin(); err != nil { // it belongs to a deleted or different cgroup
 			return fmt.Errorf("unpin link: %w", err)
 		}
 	case !errors.Is(err, os.ErrNotExist):
@@ -270,7 +269,7 @@ func (b *Balancer) attachHook(hook string, kind ebpf.AttachType, cgroup uint64) 
 	return l.Close()
 }
 
-// SetAddresses says which addresses are the node's own: on them NodePorts answer.
+// SetAddresses sets the node's own addresses, which serve NodePorts.
 func (b *Balancer) SetAddresses(own []netip.Addr) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -283,7 +282,7 @@ func (b *Balancer) SetAddresses(own []netip.Addr) error {
 	for _, addr := range own {
 		want[addr.As16()] = true
 		if err := m.Put(addr.As16(), uint8(1)); err != nil {
-			return fmt.Errorf("add own address %s: %w", addr, full(m, err))
+			return fmt.Errorf("add own address %s: %w", addr, explainFull(m, err))
 		}
 	}
 	var key [16]byte
@@ -301,17 +300,16 @@ func (b *Balancer) SetAddresses(own []netip.Addr) error {
 	return deleteAll(m, gone)
 }
 
-// SetDevices says where packets from elsewhere come in: the devices to the
-// network outside, and those of the pod network between nodes. It is to be called
-// again when their addresses change, and first after the first
-// [Balancer.Resync].
+// SetDevices sets the interfaces that receive packets from other machines: the uplinks, and those
+// of the pod network between nodes. Call it after the first [Balancer.Resync], and again whenever
+// their addresses change.
 func (b *Balancer) SetDevices(uplinks, overlay []string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.packets.setDevices(uplinks, overlay)
 }
 
-// Close lets go of everything and leaves it pinned and forwarding.
+// Close releases the file descriptors. Programs and maps stay pinned and keep forwarding.
 func (b *Balancer) Close() error {
 	b.destroying.Lock()
 	defer b.destroying.Unlock()
@@ -323,8 +321,8 @@ func (b *Balancer) Close() error {
 	return nil
 }
 
-// Remove detaches all programs and unpins everything, also what another version
-// left. It must be called in the node's network namespace.
+// Remove detaches all programs and unpins everything, including the pins of other versions. It must
+// be called in the node's network namespace.
 func Remove(cfg Config) error {
 	entries, err := os.ReadDir(cfg.Pins)
 	if errors.Is(err, os.ErrNotExist) {

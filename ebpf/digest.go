@@ -9,9 +9,9 @@ import (
 	"slices"
 )
 
-// digest is of all that the maps say of a frontend, but for the numbers that it
-// was given and a table, which follows from the slots. Slots, draining and sources
-// come sorted. Equal digests of one process are taken to be of equal content.
+// digest hashes everything that the maps hold for a frontend, except its ID, its set number and its
+// Maglev table, which follows from the slots. slots, draining and sources must be sorted. Within
+// one process, equal digests count as equal content.
 func (b *Balancer) digest(svc service, slots, draining []backend, members bool, sources []sourceKey) uint64 {
 	out := make([]byte, 0, 64)
 	out = binary.NativeEndian.AppendUint32(out, svc.Affinity)
@@ -20,7 +20,7 @@ func (b *Balancer) digest(svc service, slots, draining []backend, members bool, 
 	if members {
 		out = append(out, 1)
 	}
-	for _, list := range [...][]backend{slots, draining} { // told apart by their flags
+	for _, list := range [...][]backend{slots, draining} { // their flags distinguish the two lists
 		for _, s := range list {
 			out = append(append(out, s.Addr[:]...), s.Port[:]...)
 			out = binary.NativeEndian.AppendUint16(out, s.Flags)
@@ -30,10 +30,10 @@ func (b *Balancer) digest(svc service, slots, draining []backend, members bool, 
 		out = binary.NativeEndian.AppendUint32(out, s.Bits)
 		out = append(out, s.Addr[:]...)
 	}
-	return max(1, maphash.Bytes(b.seed, out)) // 0 is none
+	return max(1, maphash.Bytes(b.seed, out)) // 0 means unknown
 }
 
-// sum is of a table's parts, in whatever order they are added.
+// sum hashes the parts of a Maglev table. The order of the additions does not matter.
 func (b *Balancer) sum(parts []table) (sum uint64) {
 	for i, part := range parts {
 		sum += b.sumPart(uint32(i), part) //nolint:gosec // an index
@@ -49,7 +49,7 @@ func (b *Balancer) sumPart(index uint32, part table) uint64 {
 	return maphash.Bytes(b.seed, out)
 }
 
-// sourcesOf returns the keys of the ranges, sorted and each once, without an id.
+// sourcesOf returns the sorted, distinct keys of the ranges, without an ID.
 func sourcesOf(ranges []netip.Prefix) []sourceKey {
 	var out []sourceKey
 	for _, p := range ranges {

@@ -18,12 +18,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Target is a backend that is gone, or may be.
+// Target is a backend that is gone or suspect.
 type Target struct {
 	Addr     netip.AddrPort
 	Protocol Protocol
-	// Opening ends only connections that wait for the backend's first answer
-	// (TCP in SYN-SENT). One that is open may go on with it.
+	// Opening limits the disconnect to TCP connections in SYN-SENT. Established connections stay.
 	Opening bool
 }
 
@@ -33,10 +32,10 @@ type endpoint struct {
 	proto Protocol
 }
 
-// targets says for each endpoint whether only what is opening to it is ended.
+// targets maps each endpoint to its [Target.Opening].
 type targets map[endpoint]bool
 
-// open says whether any open connections are to be ended.
+// open reports whether any established connections must be closed.
 func (t targets) open() bool {
 	for _, opening := range t {
 		if !opening {
@@ -59,18 +58,18 @@ func targetsOf(gone []Target) (targets, error) {
 	return out, nil
 }
 
-// Disconnect destroys the sockets that a Service led to one of the backends, in
-// this network namespace, in those under /run/netns and in those of processes in
-// the cgroup, and forgets the connections from outside to them; it returns how
-// many. A socket that asked for the backend's own address stays. The owner of a
-// destroyed socket gets ECONNABORTED: from connect, or when it reads.
+// Disconnect destroys the sockets that a Service connected to one of the backends, deletes the
+// external connections to these backends, and returns the total count. It searches this network
+// namespace, those under /run/netns, and those of the processes in the cgroup. A socket that
+// connected to a backend's address directly stays. The owner of a destroyed socket gets
+// ECONNABORTED from connect or read.
 //
-// A connected datagram socket is not destroyed but led to another backend, as soon
-// as its Service has one: at once, or by a later call, also one with nothing gone.
-// Until then what it sends is refused.
+// A connected UDP socket is not destroyed. It is connected to another backend as soon as its
+// Service has one, in this call or a later one, even one without targets. Until then its datagrams
+// are refused.
 //
-// A connection from outside that is still opening is not forgotten here: the
-// programs lead it elsewhere once its backend has left the frontend.
+// An external connection that is still opening is not deleted here: the programs choose another
+// backend once the old one has left the frontend.
 func (b *Balancer) Disconnect(ctx context.Context, gone []Target) (int, error) {
 	dead, err := targetsOf(gone)
 	if err != nil {
@@ -93,7 +92,7 @@ func (b *Balancer) Disconnect(ctx context.Context, gone []Target) (int, error) {
 			b.mu.Unlock()
 		}
 	}
-	maps.DeleteFunc(dead, func(at endpoint, _ bool) bool { return b.refuses(at.addr) }) // these wait
+	maps.DeleteFunc(dead, func(at endpoint, _ bool) bool { return b.isClosedPort(at.addr) }) // these sockets wait for a backend
 	if len(dead) == 0 {
 		return 0, errors.Join(errs...)
 	}
@@ -103,7 +102,7 @@ func (b *Balancer) Disconnect(ctx context.Context, gone []Target) (int, error) {
 		if err := ctx.Err(); err != nil {
 			return count, err
 		}
-		err := inside(space, func() error {
+		err := inNamespace(space, func() error {
 			n, err := destroyHere()
 			count += n
 			return err
@@ -141,7 +140,7 @@ func (b *Balancer) namespaces() ([]*os.File, error) {
 	return openNamespaces(paths), nil
 }
 
-// namedNamespaces are those of pods, and those that an administrator made.
+// namedNamespaces lists the namespaces of pods and those that an administrator created.
 func namedNamespaces() ([]string, error) {
 	names, err := os.ReadDir("/run/netns")
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -154,8 +153,7 @@ func namedNamespaces() ([]string, error) {
 	return paths, nil
 }
 
-// openNamespaces opens each network namespace once. One that goes meanwhile has no
-// sockets.
+// openNamespaces opens each network namespace once. It skips those that no longer exist.
 func openNamespaces(paths []string) []*os.File {
 	var out []*os.File
 	seen := map[[2]uint64]bool{}
@@ -181,7 +179,7 @@ func openNamespaces(paths []string) []*os.File {
 	return out
 }
 
-// processes lists those in the cgroup and below.
+// processes lists the processes in the cgroup and its descendants.
 func (b *Balancer) processes() []string {
 	var pids []string
 	_ = filepath.WalkDir(b.cfg.Cgroup, func(path string, d os.DirEntry, err error) error {
@@ -198,15 +196,14 @@ func (b *Balancer) processes() []string {
 	return pids
 }
 
-// isNamespace tells a namespace from the plain file that one is mounted on,
-// before it is or after it was.
+// isNamespace distinguishes a namespace from its empty mount point.
 func isNamespace(f *os.File) bool {
 	var fs unix.Statfs_t
 	return unix.Fstatfs(int(f.Fd()), &fs) == nil && fs.Type == unix.NSFS_MAGIC //nolint:gosec // a descriptor
 }
 
-// inside runs f on a thread of its own in the network namespace.
-func inside(space *os.File, f func() error) error {
+// inNamespace runs f on a separate thread in the network namespace.
+func inNamespace(space *os.File, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()                                                 // never unlocked: the thread ends with the goroutine
@@ -235,7 +232,7 @@ func (b *Balancer) destroyHere(dead targets) (int, error) {
 				continue
 			}
 			for _, s := range sockets {
-				if !b.ledTo(s, proto, dead) {
+				if !b.shouldDestroy(s, proto, dead) {
 					continue
 				}
 				switch err := destroy(s, proto); {
@@ -250,9 +247,9 @@ func (b *Balancer) destroyHere(dead targets) (int, error) {
 	return count, errors.Join(errs...)
 }
 
-// ledTo says whether a Service led the socket to one of the backends, and it is to
-// be ended.
-func (b *Balancer) ledTo(s *netlink.Socket, proto Protocol, dead targets) bool {
+// shouldDestroy reports whether a Service connected the socket to one of the targets, and the
+// socket is in a state that the target covers.
+func (b *Balancer) shouldDestroy(s *netlink.Socket, proto Protocol, dead targets) bool {
 	remote, ok := remoteOf(s)
 	if !ok {
 		return false
@@ -261,8 +258,8 @@ func (b *Balancer) ledTo(s *netlink.Socket, proto Protocol, dead targets) bool {
 	if !is || opening && (proto != TCP || s.State != netlink.TCP_SYN_SENT) {
 		return false
 	}
-	_, led := b.originOf(s, proto, remote)
-	return led
+	_, viaService := b.originOf(s, proto, remote)
+	return viaService
 }
 
 func remoteOf(s *netlink.Socket) (netip.AddrPort, bool) {
@@ -272,9 +269,9 @@ func remoteOf(s *netlink.Socket) (netip.AddrPort, bool) {
 
 func cookieOf(s *netlink.Socket) uint64 { return uint64(s.ID.Cookie[1])<<32 | uint64(s.ID.Cookie[0]) }
 
-// originOf returns what the socket asked for that is connected to remote, if a
-// Service led it there.
-func (b *Balancer) originOf(s *netlink.Socket, proto Protocol, remote netip.AddrPort) (from origin, led bool) {
+// originOf returns the Service address that the socket asked for, if a Service connected it to
+// remote.
+func (b *Balancer) originOf(s *netlink.Socket, proto Protocol, remote netip.AddrPort) (from origin, viaService bool) {
 	key := originKey{Cookie: cookieOf(s), Addr: remote.Addr().As16(), Port: order(remote.Port()), Proto: uint8(proto)}
 	return from, b.coll.Maps["moot_origins"].Lookup(key, &from) == nil
 }

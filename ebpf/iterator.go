@@ -22,8 +22,8 @@ type deadKey struct {
 
 const onlyOpening = 1 // OPENING
 
-// iterators destroy sockets by bpf_sock_destroy, in one pass in the kernel. They
-// are not pinned: nothing of them has to outlive the process.
+// iterators destroy sockets with bpf_sock_destroy, in one pass in the kernel. They are not pinned,
+// because they need not outlive the process.
 type iterators struct {
 	coll  *ebpf.Collection
 	links []*link.Iter
@@ -31,7 +31,7 @@ type iterators struct {
 
 // loadIterators needs kernel 6.5.
 func loadIterators(origins *ebpf.Map) (*iterators, error) {
-	defer btf.FlushKernelSpec() // memory that the package would keep
+	defer btf.FlushKernelSpec() // frees the library's cache
 	spec, err := loadDestroy()
 	if err != nil {
 		return nil, fmt.Errorf("read socket iterators: %w", err)
@@ -61,8 +61,8 @@ func (it *iterators) close() {
 	it.coll.Close()
 }
 
-// aim says whose sockets the next runs destroy.
-func (it *iterators) aim(dead targets) error {
+// setTargets sets the backends whose sockets the next runs destroy.
+func (it *iterators) setTargets(dead targets) error {
 	m := it.coll.Maps["moot_dead"]
 	var old, keys []deadKey
 	var which []uint8
@@ -80,7 +80,7 @@ func (it *iterators) aim(dead targets) error {
 	return errors.Join(deleteAll(m, old), putAll(m, keys, which))
 }
 
-// run destroys them in the network namespace of the calling thread.
+// run destroys the targets' sockets in the network namespace of the calling thread.
 func (it *iterators) run() (int, error) {
 	count, refused := 0, 0
 	var errs []error
@@ -108,9 +108,9 @@ func (it *iterators) run() (int, error) {
 	return count, errors.Join(errs...)
 }
 
-// destroyer returns what destroys, in the network namespace of the calling
-// thread, the sockets that Services led to the dead: the iterators where the
-// kernel has bpf_sock_destroy, else sock_diag.
+// destroyer returns a function that destroys the targets' sockets in the network namespace of the
+// calling thread. It uses the iterators if the kernel has bpf_sock_destroy, and sock_diag
+// otherwise.
 func (b *Balancer) destroyer(dead targets) func() (int, error) {
 	netlink := func() (int, error) { return b.destroyHere(dead) }
 	if b.cfg.NoSockDestroy {
@@ -125,7 +125,7 @@ func (b *Balancer) destroyer(dead targets) func() (int, error) {
 		}
 		b.iterators = it
 	}
-	if err := b.iterators.aim(dead); err != nil {
+	if err := b.iterators.setTargets(dead); err != nil {
 		b.cfg.Log.Warn("sockets to dead backends are destroyed by sock_diag this time", "err", err)
 		return netlink
 	}

@@ -30,13 +30,12 @@ func maglevSize(n int) int {
 	return maglevSizes[len(maglevSizes)-1]
 }
 
-// maglev returns the table of slots of the backends, each slot the index of a
-// backend. It is the consistent hashing of Eisenbud et al., "Maglev: A Fast and
-// Reliable Software Network Load Balancer" (NSDI 2016), section 3.4: every
-// backend has a permutation of the slots of its own, and they take turns at
-// taking the next free one. Equal sets of addresses give equal tables on every
-// node, in whatever order they come; a backend that goes leaves nearly all slots
-// of the others as they were. Backends beyond the largest table get none.
+// maglev returns the lookup table for the backends. Each slot holds the index of a backend. This is
+// the consistent hashing of Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load
+// Balancer" (NSDI 2016), section 3.4: each backend has its own permutation of the slots, and the
+// backends take turns filling their next free slot. Equal sets of addresses give equal tables on
+// every node, in any order. Removing a backend leaves nearly all slots of the others unchanged.
+// Backends that do not fit into the largest table get no slot.
 func maglev(backends []Backend) []int {
 	order := make([]int, len(backends))
 	for i := range order {

@@ -38,7 +38,7 @@ type (
 		ID   uint32
 		Addr [16]byte
 		Port [2]byte
-		Pad  uint16 // named, or each entry is encoded by reflection
+		Pad  uint16 // explicit, or each entry would be encoded by reflection
 	}
 	originKey struct {
 		Cookie uint64
@@ -109,7 +109,7 @@ func sourceOf(id uint32, p netip.Prefix) sourceKey {
 	return sourceKey{Bits: uint32(32 + bits), ID: id, Addr: p.Masked().Addr().As16()} //nolint:gosec // at most 160
 }
 
-// valueOf returns what lies under the frontend's key: the slots too if they are few.
+// valueOf returns the frontend's value in moot_services. A few slots are stored inline.
 func valueOf(s service, slots []backend) frontendValue {
 	value := frontendValue{Service: s}
 	if s.Flags&serviceNear != 0 {
@@ -118,7 +118,7 @@ func valueOf(s service, slots []backend) frontendValue {
 	return value
 }
 
-// slots returns those that lie in the frontend.
+// slots returns the slots that are stored inline.
 func (v *frontendValue) slots() []backend {
 	n := slices.IndexFunc(v.Near[:], func(b backend) bool { return b.Port == [2]byte{} })
 	if n < 0 {
@@ -127,7 +127,7 @@ func (v *frontendValue) slots() []backend {
 	return v.Near[:n:n]
 }
 
-// slotsOf returns a slot for each backend, in one order however they come.
+// slotsOf returns a slot for each backend, sorted.
 func slotsOf(s Service) []backend {
 	out := make([]backend, 0, len(s.Backends))
 	for _, b := range s.Backends {
@@ -136,8 +136,7 @@ func slotsOf(s Service) []backend {
 	return distinct(out)
 }
 
-// drainingOf returns a slot for each backend of a frontend that drains and is not
-// among its slots, which are sorted.
+// drainingOf returns a slot for each draining backend that is not in slots, which must be sorted.
 func drainingOf(f Frontend, s Service, slots []backend) []backend {
 	if f.Protocol != UDP || f.Side != Outside {
 		return nil
@@ -157,7 +156,7 @@ func byAddress(a, b backend) int {
 	return cmp.Or(bytes.Compare(a.Addr[:], b.Addr[:]), bytes.Compare(a.Port[:], b.Port[:]))
 }
 
-// distinct sorts the slots and leaves one of each address.
+// distinct sorts the slots and keeps one per address.
 func distinct(slots []backend) []backend {
 	slices.SortFunc(slots, func(a, b backend) int {
 		return cmp.Or(byAddress(a, b), cmp.Compare(a.Flags, b.Flags))
@@ -190,37 +189,37 @@ func affinitySeconds(d time.Duration) uint32 {
 	return uint32(min((d+time.Second-1)/time.Second, 1<<31)) //nolint:gosec // bounded
 }
 
-// full says in words what the kernel answers when a map has no room.
-func full(m *ebpf.Map, err error) error {
+// explainFull adds the map's name and capacity if err means that the map is full.
+func explainFull(m *ebpf.Map, err error) error {
 	if errors.Is(err, syscall.E2BIG) || errors.Is(err, syscall.ENOSPC) {
 		return fmt.Errorf("the map is full: %s has room for %d entries: %w", m, m.MaxEntries(), err)
 	}
 	return err
 }
 
-// maxBatch bounds what one call to the kernel writes or deletes.
+// maxBatch limits the entries that one system call writes or deletes.
 const maxBatch = 4096
 
-// putAll writes the entries, many by one call where the kernel can (5.6).
+// putAll writes the entries, in batches if the kernel supports that (5.6).
 func putAll[K, V any](m *ebpf.Map, keys []K, values []V) error {
 	for len(keys) > 1 {
 		n := min(len(keys), maxBatch)
 		if _, err := m.BatchUpdate(keys[:n], values[:n], nil); errors.Is(err, ebpf.ErrNotSupported) {
 			break
 		} else if err != nil {
-			return full(m, err)
+			return explainFull(m, err)
 		}
 		keys, values = keys[n:], values[n:]
 	}
 	for i, key := range keys {
 		if err := m.Put(key, values[i]); err != nil {
-			return full(m, err)
+			return explainFull(m, err)
 		}
 	}
 	return nil
 }
 
-// deleteAll deletes what is there of the keys.
+// deleteAll deletes the keys. Missing keys are not an error.
 func deleteAll[K any](m *ebpf.Map, keys []K) error {
 	for len(keys) > 1 {
 		n := min(len(keys), maxBatch)
@@ -229,7 +228,7 @@ func deleteAll[K any](m *ebpf.Map, keys []K) error {
 			break
 		}
 		if errors.Is(err, ebpf.ErrKeyNotExist) {
-			n, err = done+1, nil // it stopped at the one that is not there
+			n, err = done+1, nil // the batch stopped at the missing key
 		}
 		if err != nil {
 			return fmt.Errorf("delete from map: %w", err)
@@ -244,7 +243,7 @@ func deleteAll[K any](m *ebpf.Map, keys []K) error {
 	return nil
 }
 
-// list reads all of a map that only this process writes.
+// list reads a whole map that only this process writes.
 func list[K, V any](m *ebpf.Map, each func(K, V)) error {
 	var key K
 	var value V
@@ -258,8 +257,8 @@ func list[K, V any](m *ebpf.Map, each func(K, V)) error {
 	return nil
 }
 
-// scan reads all of a hash map that the programs write meanwhile, in parts. What is
-// there all the while is read once, or twice.
+// scan reads a whole hash map in batches while the programs write to it. An entry that exists
+// during the whole scan is read once or twice.
 func scan[K, V any](m *ebpf.Map, each func([]K, []V) error) error {
 	keys, values := make([]K, maxBatch), make([]V, maxBatch)
 	var at ebpf.MapBatchCursor

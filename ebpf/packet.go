@@ -17,39 +17,38 @@ import (
 
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -target bpfel -no-global-types -cc clang -strip llvm-strip -cflags "-O2 -g -Wall -Werror -mcpu=v3 -I/usr/include/x86_64-linux-gnu" packet bpf/packet.c
 
-// packets are the programs for packets from outside the node. Its own maps, and
-// the links that attach the programs to devices, are pinned and outlive it.
+// packets holds the programs for packets from outside the node. Their maps and links are pinned and
+// outlive it.
 type packets struct {
 	pins  string
 	noTCX bool
 	log   *slog.Logger
 	coll  *ebpf.Collection
-	bare  *ebpf.Collection // for devices whose packets come without a frame; nil before there is one
+	bare  *ebpf.Collection // for interfaces without an Ethernet header; nil until needed
 
-	xdp     *ebpf.Program // nil: not to be attached
-	unfit   func(dev netlink.Link, all []netlink.Link) error
-	refused map[int]refusal // by the device's index
+	xdp     *ebpf.Program // nil if XDP is off
+	checkXDP   func(dev netlink.Link, all []netlink.Link) error
+	refused map[int]xdpFailure // by interface index
 }
 
-// ownMaps are those that no other program shares.
-var ownMaps = [...]string{"moot_flows", "moot_fragments", "moot_devices"}
+// packetMaps are the maps that only the packet programs use.
+var packetMaps = [...]string{"moot_flows", "moot_fragments", "moot_devices"}
 
-// packetSpec is what the packet programs are loaded from.
+// packetSpec returns the spec of the packet programs.
 func packetSpec(pins string) (*ebpf.CollectionSpec, error) {
 	spec, err := loadPacket()
 	if err != nil {
 		return nil, fmt.Errorf("read packet programs: %w", err)
 	}
-	for _, name := range ownMaps {
+	for _, name := range packetMaps {
 		spec.Maps[name].Pinning = ebpf.PinByName
 	}
-	delete(spec.Programs, xdpProgram) // a kernel that refuses it can have the others
+	delete(spec.Programs, xdpProgram) // the others must load even if the kernel rejects this one
 	return spec, setSizes(spec, pins)
 }
 
-// openPackets loads the programs onto the shared maps, by name, and its own
-// maps, pinned in the directory for pins, which are adopted if their layout is the
-// same: then the connections of the programs before go on.
+// openPackets loads the programs with the shared maps, given by name, and with the packet maps.
+// Pinned packet maps with the same layout are adopted, so open connections survive.
 func openPackets(cfg Config, shared map[string]*ebpf.Map) (*packets, error) {
 	pins, log := cfg.Pins, cfg.Log
 	spec, err := packetSpec(pins)
@@ -65,13 +64,13 @@ func openPackets(cfg Config, shared map[string]*ebpf.Map) (*packets, error) {
 	opts := ebpf.CollectionOptions{Maps: ebpf.MapOptions{PinPath: pins}, MapReplacements: replace}
 	coll, err := load("packet programs", spec, opts)
 	if errors.Is(err, ebpf.ErrMapIncompatible) {
-		log.Warn("open connections from outside are forgotten: their layout is another", "err", err)
-		for _, name := range ownMaps {
+		log.Warn("dropping open external connections because the map layout changed", "err", err)
+		for _, name := range packetMaps {
 			if err := os.Remove(filepath.Join(pins, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
-				return nil, fmt.Errorf("remove map of another layout: %w", err)
+				return nil, fmt.Errorf("remove map with the old layout: %w", err)
 			}
 		}
-		if spec, err = packetSpec(pins); err != nil { // what is not pinned any more has no say in sizes
+		if spec, err = packetSpec(pins); err != nil { // the removed pins no longer determine the sizes
 			return nil, err
 		}
 		coll, err = load("packet programs", spec, opts)
@@ -79,19 +78,19 @@ func openPackets(cfg Config, shared map[string]*ebpf.Map) (*packets, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &packets{pins: pins, log: log, coll: coll, unfit: unfit}
+	p := &packets{pins: pins, log: log, coll: coll, checkXDP: checkXDP}
 	p.noTCX = cfg.NoTCX || !haveTCX(coll.Programs["moot_uplink_in"])
 	if cfg.XDP {
 		if p.xdp, err = loadXDP(coll.Maps); err != nil {
-			log.Warn("packets are not led on by drivers: the kernel refuses the program", "err", err)
+			log.Warn("XDP is off: the kernel rejected the program", "err", err)
 		}
 	}
 	return p, nil
 }
 
-// haveTCX says whether the kernel has links for tc programs (6.6).
+// haveTCX reports whether the kernel has links for tc programs (6.6).
 func haveTCX(prog *ebpf.Program) bool {
-	// No device has this index. A kernel without tcx refuses before it looks.
+	// No interface has this index. A kernel without tcx fails before it checks the index.
 	l, err := link.AttachTCX(link.TCXOptions{Interface: 1 << 30, Program: prog, Attach: ebpf.AttachTCXIngress})
 	if err == nil {
 		_ = l.Close()
@@ -117,17 +116,16 @@ type hook struct {
 
 const ethernet = "ether"
 
-// bareKinds are the kinds of devices whose packets come without a frame: VPNs and other
-// tunnels, mobile modems, PPP.
+// bareKinds are the link types without an Ethernet header: VPNs and other tunnels, mobile modems,
+// PPP.
 var bareKinds = [...]string{"none", "ppp", "ipip", "tunnel6", "sit", "gre"}
 
-// Balances says whether packets can be balanced that come by devices of a kind, as
-// netlink.LinkAttrs.EncapType names it.
-func Balances(kind string) bool { return kind == ethernet || slices.Contains(bareKinds[:], kind) }
+// CanBalance reports whether the programs support a link type (netlink.LinkAttrs.EncapType).
+func CanBalance(kind string) bool { return kind == ethernet || slices.Contains(bareKinds[:], kind) }
 
 func framed(l netlink.Link) bool { return l.Attrs().EncapType == ethernet }
 
-// program returns what is to be attached at the hook.
+// program returns the program for the hook.
 func (p *packets) program(h hook) (*ebpf.Program, error) {
 	if framed(h.device) {
 		return p.coll.Programs[h.program], nil
@@ -141,8 +139,8 @@ func (p *packets) program(h hook) (*ebpf.Program, error) {
 			return nil, fmt.Errorf("set size of the link's header: %w", err)
 		}
 		same := maps.Clone(p.coll.Maps)
-		delete(same, ".rodata") // the variable
-		if p.bare, err = load("packet programs for devices without frames", spec, ebpf.CollectionOptions{MapReplacements: same}); err != nil {
+		delete(same, ".rodata") // holds link_header
+		if p.bare, err = load("packet programs for interfaces without an Ethernet header", spec, ebpf.CollectionOptions{MapReplacements: same}); err != nil {
 			return nil, err
 		}
 	}
@@ -162,11 +160,10 @@ func (h hook) pin() string {
 	return fmt.Sprintf("%s%d_%s", pinPrefix, h.device.Attrs().Index, way)
 }
 
-// setDevices attaches the programs to the devices and detaches them from all
-// others. A program that is attached is replaced without a gap. It also reads
-// the devices' addresses, from which the node speaks to backends elsewhere; it is
-// to be called again when they change. A device that takes no program does not keep
-// the others from theirs.
+// setDevices attaches the programs to the interfaces and detaches them from all others. An attached
+// program is replaced without a gap. It also reads the interfaces' addresses, which are the source
+// addresses for traffic to remote backends, so call it again when they change. If one interface
+// fails, the others are still set up.
 func (p *packets) setDevices(uplinks, overlay []string) error {
 	hooks, sources, err := devices(uplinks, overlay)
 	if err != nil {
@@ -200,10 +197,10 @@ func devices(uplinks, overlay []string) ([]hook, map[uint32]device, error) {
 	add := func(name string, overlay bool) error {
 		l, err := netlink.LinkByName(name)
 		if err != nil {
-			return fmt.Errorf("find device %s: %w", name, err)
+			return fmt.Errorf("find interface %s: %w", name, err)
 		}
-		if kind := l.Attrs().EncapType; !Balances(kind) {
-			return fmt.Errorf("packets of device %s cannot be balanced: its kind is %q", name, kind)
+		if kind := l.Attrs().EncapType; !CanBalance(kind) {
+			return fmt.Errorf("cannot balance packets on interface %s: unsupported link type %q", name, kind)
 		}
 		index := uint32(l.Attrs().Index)
 		if _, twice := sources[index]; twice {
@@ -215,8 +212,8 @@ func devices(uplinks, overlay []string) ([]hook, map[uint32]device, error) {
 		}
 		fallback = fallback.or(dev)
 		sources[index] = dev.or(fallback)
-		// The device that encrypts, which has no frames, also carries other nodes' clients of
-		// this node's ports.
+		// The WireGuard interface has no Ethernet header. It also carries traffic from other nodes
+		// to this node's ports, so it is treated as an uplink.
 		if overlay && framed(l) {
 			hooks = append(hooks, hook{l, false, "moot_overlay_in"})
 			return nil
@@ -248,7 +245,7 @@ func (p *packets) attachTCX(h hook, prog *ebpf.Program) error {
 	})
 }
 
-// attachLink replaces the program of the link that is pinned, or makes it.
+// attachLink replaces the program of the pinned link, or creates the link.
 func (p *packets) attachLink(h hook, prog *ebpf.Program, attach func() (link.Link, error)) error {
 	path := filepath.Join(p.pins, h.pin())
 	old, err := link.LoadPinnedLink(path, nil)
@@ -261,7 +258,7 @@ func (p *packets) attachLink(h hook, prog *ebpf.Program, attach func() (link.Lin
 			}
 			return nil
 		}
-		// Its device is gone and another has its index.
+		// The link's interface was deleted, and a new one has the same index.
 		if err := old.Unpin(); err != nil {
 			return fmt.Errorf("unpin link: %w", err)
 		}
@@ -278,7 +275,7 @@ func (p *packets) attachLink(h hook, prog *ebpf.Program, attach func() (link.Lin
 	return l.Close()
 }
 
-// deviceIndex is 0 when the link's device is gone.
+// deviceIndex returns 0 if the link's interface is gone.
 func deviceIndex(info *link.Info) int {
 	if x := info.XDP(); x != nil {
 		return int(x.Ifindex)
@@ -289,7 +286,7 @@ func deviceIndex(info *link.Info) int {
 	return 0
 }
 
-// detachLinks detaches what is attached by links and not among keep.
+// detachLinks removes all pinned packet links except those in keep.
 func detachLinks(pins string, keep []hook) error {
 	kept := map[string]bool{}
 	for _, h := range keep {
@@ -310,11 +307,11 @@ func detachLinks(pins string, keep []hook) error {
 	return nil
 }
 
-// removePackets detaches the programs from all devices of this network
-// namespace and unpins their maps.
+// removePackets detaches the programs from all interfaces of this network namespace and unpins
+// their maps.
 func removePackets(pins string) error {
 	errs := []error{detachLinks(pins, nil), detachFilters(nil)}
-	for _, name := range ownMaps {
+	for _, name := range packetMaps {
 		if err := os.Remove(filepath.Join(pins, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("unpin %s: %w", name, err))
 		}

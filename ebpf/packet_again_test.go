@@ -18,7 +18,7 @@ type client struct {
 	pods   [2]Backend
 	id     uint32
 	set    *uint32
-	led    frame
+	viaService    frame
 	answer func(flags uint8)
 }
 
@@ -43,9 +43,9 @@ func (c *client) drain(pod int, pods ...int) {
 // expect sends a packet and says which pod it is to be led to.
 func (c *client) expect(what string, flags uint8, seq uint32, pod int) {
 	c.t.Helper()
-	c.led = c.send(c.p, frame{proto: c.front.Protocol, src: c.from, dst: c.front.Addr, flags: flags, seq: seq})
-	if c.led.dst != c.pods[pod].Addr {
-		c.t.Errorf("%s is led to %s, want %s", what, c.led.dst, c.pods[pod].Addr)
+	c.viaService = c.send(c.p, frame{proto: c.front.Protocol, src: c.from, dst: c.front.Addr, flags: flags, seq: seq})
+	if c.viaService.dst != c.pods[pod].Addr {
+		c.t.Errorf("%s is led to %s, want %s", what, c.viaService.dst, c.pods[pod].Addr)
 	}
 }
 
@@ -144,20 +144,20 @@ func TestNewConnectionsOnOldOnesPorts(t *testing.T) {
 					c.pods[1].Addr = netip.AddrPortFrom(c.pods[1].Addr.Addr().Next(), podPort)
 					c.answer = func(flags uint8) {
 						t.Helper()
-						if _, back := c.lab.answer(p, c.led, flags, local); back.src != c.front.Addr || back.dst != c.from {
+						if _, back := c.lab.answer(p, c.viaService, flags, local); back.src != c.front.Addr || back.dst != c.from {
 							t.Fatalf("the answer goes on as %s > %s", back.src, back.dst)
 						}
 					}
 					before := len(flows(t, p))
 					c.serve(0)
 					c.expect("the first", syn, 1, 0)
-					old := c.led
+					old := c.viaService
 					tc.steps(c)
 					c.answer(0)
 					if n := len(flows(t, p)) - before; n != 2 {
 						t.Errorf("%d entries are kept of one connection, want both ways of it", n)
 					}
-					if c.led.dst == old.dst {
+					if c.viaService.dst == old.dst {
 						return
 					}
 					// What its old backend may still say is no answer any more.
@@ -184,8 +184,8 @@ func TestConnectionsSeenLaterThanNowGoOn(t *testing.T) {
 		put(t, p, "moot_flows", key, f)
 	}
 	serve(t, p, front, Service{Backends: []Backend{onPod("poda", 0)}}, 1, 2)
-	if led := l.send(p, frame{proto: TCP, src: from, dst: front.Addr, flags: ack}); led.dst != onPod("podb", 0).Addr {
-		t.Errorf("the open connection is led to %s", led.dst)
+	if viaService := l.send(p, frame{proto: TCP, src: from, dst: front.Addr, flags: ack}); viaService.dst != onPod("podb", 0).Addr {
+		t.Errorf("the open connection is led to %s", viaService.dst)
 	}
 }
 

@@ -16,8 +16,8 @@ const (
 	stateClosed     = stateClientFIN | stateBackendFIN
 )
 
-// lifetime is how long the programs keep the connection without a packet: lifetime
-// in bpf/conntrack.h.
+// lifetime is how long the programs keep an idle connection. It mirrors lifetime in
+// bpf/conntrack.h.
 func (f flow) lifetime(p Protocol) time.Duration {
 	replied := f.State&stateReplied != 0
 	switch {
@@ -37,10 +37,9 @@ func (f flow) lifetime(p Protocol) time.Duration {
 	return 60 * time.Second
 }
 
-// Expire forgets the connections from outside that are over, and returns how many
-// entries they had. The programs take no notice of them any more, but they would
-// fill the map, and push out connections that are open and say nothing for a while.
-// It is to be called every half minute or so.
+// Expire deletes the expired external connections and returns the number of deleted entries. The
+// programs already ignore them, but they would fill the map and evict open, idle connections. Call
+// it about every 30 seconds.
 func (b *Balancer) Expire() (int, error) { return b.packets.expire() }
 
 func (p *packets) expire() (int, error) {
@@ -57,15 +56,15 @@ func (p *packets) expire() (int, error) {
 			}
 		}
 		count += len(over)
-		return deleteAll(m, over) // at once, before a client takes its port again
+		return deleteAll(m, over) // now, before a client reuses its port
 	})
 	if err != nil {
-		return count, fmt.Errorf("forget connections that are over: %w", err)
+		return count, fmt.Errorf("delete expired connections: %w", err)
 	}
 	return count, nil
 }
 
-// monotonicNow is the programs' clock.
+// monotonicNow reads the clock that the programs use.
 func monotonicNow() (uint64, error) {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {

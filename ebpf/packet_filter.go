@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Kernels before 6.6 attach tc programs as filters of a clsact qdisc. They are
-// kept by the device, without a pin.
+// Kernels before 6.6 attach tc programs as filters of a clsact qdisc. The interface keeps them
+// alive, so they need no pin.
 
 const (
 	filterPrefix   = "moot_"
@@ -27,7 +27,7 @@ func (h hook) parent() uint32 {
 	return netlink.HANDLE_MIN_INGRESS
 }
 
-// clsact is the qdisc that has filters for both ways and does nothing else.
+// clsact returns a qdisc that only holds ingress and egress filters.
 func clsact(device netlink.Link) netlink.Qdisc {
 	return &netlink.GenericQdisc{
 		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: device.Attrs().Index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT},
@@ -35,7 +35,7 @@ func clsact(device netlink.Link) netlink.Qdisc {
 	}
 }
 
-// attachFilter adds the program to the device or replaces it in place.
+// attachFilter adds the program to the interface or replaces it in place.
 func attachFilter(h hook, prog *ebpf.Program) error {
 	index := h.device.Attrs().Index
 	err := netlink.QdiscAdd(clsact(h.device))
@@ -58,8 +58,8 @@ func attachFilter(h hook, prog *ebpf.Program) error {
 	return nil
 }
 
-// noIngress refuses a device with the older kind of qdisc, in whose only place the
-// program for what leaves would take that of the one for what comes in.
+// noIngress returns an error if the interface has the older ingress qdisc. That has only one hook,
+// so the egress program would replace the ingress program.
 func noIngress(device netlink.Link) error {
 	qdiscs, err := netlink.QdiscList(device)
 	if err != nil {
@@ -67,13 +67,13 @@ func noIngress(device netlink.Link) error {
 	}
 	for _, q := range qdiscs {
 		if q.Type() == "ingress" {
-			return errors.New("there is an ingress qdisc, which somebody else made")
+			return errors.New("another program created an ingress qdisc")
 		}
 	}
 	return nil
 }
 
-// detachFilters removes the balancer's filters that are not among keep from every device.
+// detachFilters removes the balancer's filters from every interface, except those in keep.
 func detachFilters(keep []hook) error {
 	type place struct {
 		index  int
@@ -90,7 +90,7 @@ func detachFilters(keep []hook) error {
 	})
 }
 
-// eachFiltered calls do for each device that can have filters.
+// eachFiltered calls do for each interface that has a clsact qdisc.
 func eachFiltered(do func(netlink.Link) error) error {
 	qdiscs, err := netlink.QdiscList(nil)
 	if err != nil {
@@ -102,7 +102,7 @@ func eachFiltered(do func(netlink.Link) error) error {
 		}
 		device, err := netlink.LinkByIndex(q.Attrs().LinkIndex)
 		if err != nil {
-			continue // it is gone, and the qdisc with it
+			continue // the interface is gone, and its qdisc too
 		}
 		if err := do(device); err != nil {
 			return err
@@ -111,8 +111,8 @@ func eachFiltered(do func(netlink.Link) error) error {
 	return nil
 }
 
-// removeFilters removes the device's filters whose names are ours, and a clsact qdisc that
-// is left empty.
+// removeFilters removes the interface's filters that ours selects, and its clsact qdisc if that
+// becomes empty.
 func removeFilters(device netlink.Link, ours func(name string, parent uint32) bool) error {
 	left, removed := 0, 0
 	for _, parent := range []uint32{netlink.HANDLE_MIN_INGRESS, netlink.HANDLE_MIN_EGRESS} {

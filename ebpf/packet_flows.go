@@ -15,7 +15,7 @@ type flowKey struct {
 	Src, Dst         [16]byte
 	SrcPort, DstPort [2]byte // in network order
 	Proto            uint8
-	Pad              [3]byte // named, or each entry is encoded by reflection
+	Pad              [3]byte // explicit, or each entry would be encoded by reflection
 }
 
 // flow is struct flow of bpf/conntrack.h.
@@ -46,7 +46,7 @@ type device struct {
 	IPv4, IPv6 [16]byte
 }
 
-// or returns d with what it lacks taken from other.
+// or fills the missing addresses of d from other.
 func (d device) or(other device) device {
 	if d.IPv4 == [16]byte{} {
 		d.IPv4 = other.IPv4
@@ -57,7 +57,7 @@ func (d device) or(other device) device {
 	return d
 }
 
-// deviceOf reads the first lasting global address of each family.
+// deviceOf reads the first permanent global address of each family.
 func deviceOf(l netlink.Link) (device, error) {
 	const passing = unix.IFA_F_DEPRECATED | unix.IFA_F_TEMPORARY | unix.IFA_F_DADFAILED
 	var d device
@@ -82,12 +82,12 @@ func deviceOf(l netlink.Link) (device, error) {
 	return d, nil
 }
 
-// setSources makes the map of devices say exactly this.
+// setSources replaces the content of moot_devices.
 func (p *packets) setSources(want map[uint32]device) error {
 	m := p.coll.Maps["moot_devices"]
 	for index, d := range want {
 		if err := m.Put(index, d); err != nil {
-			return fmt.Errorf("set addresses of device %d: %w", index, full(m, err))
+			return fmt.Errorf("set addresses of interface %d: %w", index, explainFull(m, err))
 		}
 	}
 	var gone []uint32
@@ -100,15 +100,15 @@ func (p *packets) setSources(want map[uint32]device) error {
 	}
 	for _, index := range gone {
 		if err := m.Delete(index); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
-			return fmt.Errorf("forget device %d: %w", index, err)
+			return fmt.Errorf("delete interface %d from the map: %w", index, err)
 		}
 	}
 	return nil
 }
 
-// forget ends the connections from outside to backends for which gone is true,
-// and returns how many. A client that goes on with one is led to another backend,
-// which resets it. Connections that begin while it runs can be missed.
+// forget deletes the external connections to the backends that gone selects, and returns their
+// count. A client that keeps sending reaches another backend, which resets the connection.
+// Connections that start during the call may be missed.
 func (p *packets) forget(gone func(Protocol, netip.AddrPort) bool) (int, error) {
 	m, count := p.coll.Maps["moot_flows"], 0
 	var ends []flowKey
@@ -130,7 +130,7 @@ func (p *packets) forget(gone func(Protocol, netip.AddrPort) bool) (int, error) 
 		return nil
 	})
 	if err := errors.Join(err, deleteAll(m, ends)); err != nil {
-		return count, fmt.Errorf("forget connections: %w", err)
+		return count, fmt.Errorf("delete connections: %w", err)
 	}
 	return count, nil
 }

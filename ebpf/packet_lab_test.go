@@ -175,7 +175,7 @@ func (l *lab) open(noTCX, overlay bool, shared map[string]*ebpf.Map) *packets {
 			over = []string{"vx"}
 		}
 		if l.xdp { // a veth device is refused; this one's packets have checksums
-			p.unfit = func(netlink.Link, []netlink.Link) error { return nil }
+			p.checkXDP = func(netlink.Link, []netlink.Link) error { return nil }
 		}
 		return p.setDevices([]string{"eth0"}, over)
 	})
@@ -193,7 +193,7 @@ func (l *lab) reopen(p *packets) {
 	l.t.Helper()
 	keep := map[string]*ebpf.Map{}
 	for name, m := range p.coll.Maps {
-		if slices.Contains(ownMaps[:], name) {
+		if slices.Contains(packetMaps[:], name) {
 			continue
 		}
 		clone, err := m.Clone()
@@ -287,7 +287,7 @@ func serve(t testing.TB, p *packets, f Frontend, s Service, id, set uint32) {
 	for _, to := range slices.Concat(slots, drainingOf(f, s, slots)) {
 		put(t, p, "moot_members", memberKey{ID: id, Addr: to.Addr, Port: to.Port}, uint8(to.Flags))
 	}
-	if svc.Slots = uint32(len(slots)); s.Plain {
+	if svc.Slots = uint32(len(slots)); s.NoMaglev {
 		svc.Flags |= servicePlain
 	} else {
 		var parts []table

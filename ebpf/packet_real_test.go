@@ -215,7 +215,7 @@ func TestClientsFromOutsideInParallel(t *testing.T) {
 		for i := range 2 * len(families) {
 			family, plain, id := i/2, i%2 == 1, uint32(i+1)
 			name := fmt.Sprintf("%s, plain=%t", families[family], plain)
-			s := Service{Backends: []Backend{onPod("poda", family), onPod("podb", family)}, Plain: plain}
+			s := Service{Backends: []Backend{onPod("poda", family), onPod("podb", family)}, NoMaglev: plain}
 			front, at := anyAddr(family), netip.AddrPortFrom(netip.MustParseAddr(addrOf["a"][family]), nodePort)
 			if plain {
 				at = netip.AddrPortFrom(netip.MustParseAddr(addrOf["lb"][family]), 80)

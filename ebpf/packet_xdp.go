@@ -10,14 +10,14 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// A program that a device's driver runs on each packet before the kernel makes a
-// buffer of it sends on what only has to be translated, of connections that the
-// tc programs have made. Without it they do the same.
+// xdpProgram runs in the network driver, before the kernel allocates a socket buffer. It forwards
+// packets that only need translation and belong to connections that the tc programs created.
+// Without it, the tc programs do the same work.
 
 const xdpProgram = "moot_uplink_xdp"
 
-// loadXDP loads the program onto the maps of the tc programs, or with none onto
-// some of its own of one entry.
+// loadXDP loads the program with the maps of the tc programs. If shared is nil, it uses new maps
+// with one entry each.
 func loadXDP(shared map[string]*ebpf.Map) (*ebpf.Program, error) {
 	spec, err := loadPacket()
 	if err != nil {
@@ -39,45 +39,46 @@ func loadXDP(shared map[string]*ebpf.Map) (*ebpf.Program, error) {
 	return coll.DetachProgram(xdpProgram), nil
 }
 
-// refusal is why the XDP program is not at a device, and how that device was.
-type refusal struct {
+// xdpFailure records why the XDP program is not attached to an interface, and the interface's state
+// at that time.
+type xdpFailure struct {
 	why      string
 	byKernel bool
 	mtu      int
-	other    uint32 // somebody else's XDP program there
+	other    uint32 // ID of a foreign XDP program on the interface
 }
 
-// attachXDP attaches the program to the uplinks of hooks whose drivers run it,
-// and returns where it is. Since drivers may reset the link to try, one that
-// refused is not asked again before its device is another.
+// attachXDP attaches the program to the uplinks whose drivers support it, and returns these hooks.
+// A driver may reset the link for each attempt, so a failed attempt is repeated only after the
+// interface has changed.
 func (p *packets) attachXDP(hooks []hook) ([]hook, error) {
 	if p.xdp == nil {
 		return nil, nil
 	}
 	all, err := netlink.LinkList()
 	if err != nil {
-		return nil, fmt.Errorf("list devices: %w", err)
+		return nil, fmt.Errorf("list interfaces: %w", err)
 	}
 	var attached []hook
-	refused := map[int]refusal{}
+	refused := map[int]xdpFailure{}
 	for _, h := range hooks {
 		if h.program != "moot_uplink_in" || !framed(h.device) {
 			continue
 		}
 		h.program = xdpProgram
 		dev := h.device.Attrs()
-		before, now := p.refused[dev.Index], refusal{mtu: dev.MTU}
+		before, now := p.refused[dev.Index], xdpFailure{mtu: dev.MTU}
 		if dev.Xdp != nil {
 			now.other = dev.Xdp.ProgId
 		}
-		err := p.unfit(h.device, all)
+		err := p.checkXDP(h.device, all)
 		if err == nil && before.byKernel && before.mtu == now.mtu && before.other == now.other {
 			refused[dev.Index] = before
 			continue
 		}
 		if err == nil {
 			now.byKernel = true
-			err = p.attachLink(h, p.xdp, func() (link.Link, error) { // a program not in the driver's place takes longer than none
+			err = p.attachLink(h, p.xdp, func() (link.Link, error) { // driver mode only: generic XDP is slower than no XDP
 				return link.AttachXDP(link.XDPOptions{Program: p.xdp, Interface: dev.Index, Flags: link.XDPDriverMode})
 			})
 		}
@@ -87,7 +88,7 @@ func (p *packets) attachXDP(hooks []hook) ([]hook, error) {
 		}
 		now.why = err.Error()
 		if now.why != before.why {
-			p.log.Warn("packets are not led on by the driver", "device", dev.Name, "err", err)
+			p.log.Warn("cannot use XDP on this interface", "device", dev.Name, "err", err)
 		}
 		refused[dev.Index] = now
 	}
@@ -95,22 +96,21 @@ func (p *packets) attachXDP(hooks []hook) ([]hook, error) {
 	return attached, nil
 }
 
-// unfit says why packets of the device may not be what the program takes them
-// for.
-func unfit(dev netlink.Link, all []netlink.Link) error {
+// checkXDP returns an error if the XDP program could misinterpret the interface's packets.
+func checkXDP(dev netlink.Link, all []netlink.Link) error {
 	switch kind := dev.Type(); kind {
 	case "veth", "tuntap", "tun":
-		return fmt.Errorf("packets of a %s device may lack their checksums", kind)
+		return fmt.Errorf("packets on a %s interface may lack checksums", kind)
 	case "bond", "team":
-		return fmt.Errorf("packets of a %s device come by the devices below it", kind)
+		return fmt.Errorf("packets of a %s interface arrive on its member interfaces", kind)
 	}
 	if dev.Attrs().ParentDevBus == "xen" {
-		return errors.New("packets of a Xen neighbor may lack their checksums")
+		return errors.New("packets from another Xen guest may lack checksums")
 	}
 	for _, l := range all {
-		// Its driver takes the tag off, and the program cannot see whose a packet is.
+		// The driver strips the VLAN tag, so the program cannot see which VLAN a packet is from.
 		if l.Type() == "vlan" && l.Attrs().ParentIndex == dev.Attrs().Index {
-			return errors.New("packets of the VLAN device " + l.Attrs().Name + " come by it")
+			return errors.New("it carries the VLAN interface " + l.Attrs().Name)
 		}
 	}
 	return nil

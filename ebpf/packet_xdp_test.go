@@ -95,8 +95,8 @@ func wired(t *testing.T, l *lab, p *packets, family int, proto Protocol) (there,
 	front := Frontend{netip.AddrPortFrom(netip.MustParseAddr(addrOf["lb"][family]), uint16(id)), proto, Outside}
 	serve(t, p, front, Service{Backends: []Backend{onPod("podb", family)}}, id, id)
 	there = frame{proto: proto, src: netip.AddrPortFrom(netip.MustParseAddr(addrOf["out"][family]), 40000), dst: front.Addr, flags: syn, payload: []byte("odd")}
-	led := l.send(p, there)
-	back = frame{proto: proto, src: led.dst, dst: led.src, flags: syn | ack, payload: []byte("answer")}
+	viaService := l.send(p, there)
+	back = frame{proto: proto, src: viaService.dst, dst: viaService.src, flags: syn | ack, payload: []byte("answer")}
 	back.ttl, there.ttl = 64, 64
 	l.pass(p, "moot_uplink_in", back.bytes())
 	there.flags, back.flags = ack, ack
@@ -263,7 +263,7 @@ func TestDriversAreChosen(t *testing.T) {
 	if out := l.in("a", "ip link show dev eth0"); !strings.Contains(out, "prog/xdp") {
 		t.Fatalf("no XDP program is attached:\n%s", out)
 	}
-	p.unfit = unfit
+	p.checkXDP = checkXDP
 	err := l.do("a", func() error { return p.setDevices([]string{"eth0"}, nil) })
 	if err != nil {
 		t.Fatal(err)
@@ -287,7 +287,7 @@ func TestDriversAreChosen(t *testing.T) {
 		"one with a VLAN":     {card, []netlink.Link{&netlink.Vlan{LinkAttrs: netlink.LinkAttrs{ParentIndex: 7}}}, false},
 		"one beside a VLAN's": {card, []netlink.Link{&netlink.Vlan{LinkAttrs: netlink.LinkAttrs{ParentIndex: 8}}}, true},
 	} {
-		if err := unfit(tc.dev, tc.all); (err == nil) != tc.fit {
+		if err := checkXDP(tc.dev, tc.all); (err == nil) != tc.fit {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -17,27 +17,27 @@ import (
 
 //go:generate go run github.com/cilium/ebpf/cmd/bpf2go -target bpfel -no-global-types -cc clang -strip llvm-strip -cflags "-O2 -g -Wall -Werror -mcpu=v3 -I/usr/include/x86_64-linux-gnu" policy bpf/policy.c
 
-// SCTP is let through or not by policies, and not balanced.
+// SCTP is filtered by policies, but not balanced.
 const SCTP Protocol = 132
 
-// Policies says what the pods of this node may exchange, and with whom: plain data, in
-// which numbers stand for what many have in common.
+// Policies describes the traffic that this node's pods may send and receive. It is plain data: sets
+// of rules, peers and ports are identified by numbers, so that pods can share them.
 type Policies struct {
-	// Peers gives addresses a number; the longest prefix counts. All others have 0.
+	// Peers maps addresses to peer sets; the longest prefix wins. Other addresses are in set 0.
 	Peers map[netip.Prefix]uint32
-	// Allowed has the number of the ports that rules let through, to or from the peers of
-	// a number. Without an entry nothing passes.
-	Allowed map[Passage]uint32
+	// Allowed maps a rule set and a peer set to the allowed port set. Without an entry, nothing
+	// passes.
+	Allowed map[RulePeers]uint32
 	Ports   map[uint32][]PortRange
-	// Pods are those of this node, by the index of the host's end of their pair of devices.
+	// Pods are this node's pods, by the interface index of the host end of their veth pair.
 	Pods map[int]Pod
 }
 
 // Everything stands for all ports and protocols in [Policies.Allowed].
 const Everything = 0
 
-// Passage is some rules and the number of some peers.
-type Passage struct{ Rules, Peers uint32 }
+// RulePeers is a rule set and a peer set.
+type RulePeers struct{ Rules, Peers uint32 }
 
 // PortRange is one or more ports of a protocol.
 type PortRange struct {
@@ -45,7 +45,7 @@ type PortRange struct {
 	First, Last uint16
 }
 
-// Pod has the numbers of its rules. Without a number everything passes in that direction.
+// Pod names a pod's rule sets. With 0, all traffic passes in that direction.
 type Pod struct {
 	Ingress, Egress uint32
 	Addresses       []netip.Addr
@@ -56,39 +56,39 @@ func (p Pod) isolated() bool { return p.Ingress != 0 || p.Egress != 0 }
 
 func (p Pod) equal(q Pod) bool { return p.Ingress == q.Ingress && p.Egress == q.Egress }
 
-// Filter holds policies at the pods of this node. Its methods may be called
-// concurrently. The programs stay at the pods' devices when the process ends, and go with
-// the devices.
+// Filter enforces policies for this node's pods. Its methods may be called concurrently. The
+// programs stay attached to the pods' interfaces when the process ends, and are removed with the
+// interfaces.
 type Filter struct {
 	coll *ebpf.Collection
 
 	mu       sync.Mutex
 	now      generation
-	before   generation   // packets on their way may still ask for it
-	unsure   bool         // a change was made in part
-	attached map[int]bool // whether a device has the programs; not known of those that are not here
+	before   generation // packets in flight may still use it
+	unsure   bool // an update was only partly written
+	attached map[int]bool // whether an interface has the programs; unknown if it has no entry
 }
 
-// generation is what the maps hold under one number.
+// generation is one numbered version of the policies in the maps.
 type generation struct {
 	number uint32
 	Policies
 }
 
-// entries are those of its rules.
+// entries returns the map entries for the generation's rules.
 func (g generation) entries() (ports []portKey, allowed []allowedKey, numbers []uint32) {
 	for number, ranges := range g.Ports {
 		for _, of := range ranges {
 			ports = append(ports, portKeysOf(g.number, number, of)...)
 		}
 	}
-	allowed, numbers = keysOf(g.Allowed, func(p Passage) allowedKey { return allowedKey{g.number, p.Rules, p.Peers} })
+	allowed, numbers = keysOf(g.Allowed, func(p RulePeers) allowedKey { return allowedKey{g.number, p.Rules, p.Peers} })
 	return ports, allowed, numbers
 }
 
-// OpenFilter loads the programs. They share with those of a [Balancer], which has to be
-// open with the same directory for pins, the addresses of the node, which policies do not
-// keep from its pods.
+// OpenFilter loads the programs. A [Balancer] must be open with the same pin directory: the
+// programs use its map of node addresses, because policies never block the node's own traffic to
+// its pods.
 func OpenFilter(pins string) (*Filter, error) {
 	addresses, err := ebpf.LoadPinnedMap(filepath.Join(pins, "moot_addresses"), nil)
 	if err != nil {
@@ -116,12 +116,12 @@ func openFilter(addresses *ebpf.Map, pins string) (*Filter, error) {
 	return &Filter{coll: coll, attached: map[int]bool{}}, nil
 }
 
-// probeClassifier tries whether the kernel takes programs as filters of a device, for which
-// it needs modules of its own.
+// probeClassifier checks that the kernel can attach programs as tc filters, which needs separate
+// kernel modules.
 func probeClassifier() error {
 	loopback, err := netlink.LinkByName("lo")
 	if err != nil {
-		return fmt.Errorf("find the loopback device: %w", err)
+		return fmt.Errorf("find the loopback interface: %w", err)
 	}
 	pass, err := ebpf.NewProgram(&ebpf.ProgramSpec{
 		Type: ebpf.SchedCLS, License: "Apache-2.0", Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, -1), asm.Return()},
@@ -131,13 +131,12 @@ func probeClassifier() error {
 	}
 	defer func() { _ = pass.Close() }()
 	if err := attachFilter(hook{loopback, false, podPrefix + "probe"}, pass); err != nil {
-		return fmt.Errorf("attach a classifier to a device: %w", err)
+		return fmt.Errorf("attach a tc classifier: %w", err)
 	}
 	return removeFilters(loopback, isPodProgram)
 }
 
-// policySpec is what the programs are loaded from, without the maps of the files that
-// they include.
+// policySpec returns the spec of the programs, without the unused maps of included files.
 func policySpec() (*ebpf.CollectionSpec, error) {
 	spec, err := loadPolicy()
 	if err != nil {
@@ -153,12 +152,12 @@ func policySpec() (*ebpf.CollectionSpec, error) {
 	return spec, nil
 }
 
-// Close leaves the programs where they are.
+// Close leaves the programs attached.
 func (f *Filter) Close() { f.coll.Close() }
 
-// Apply makes the policies hold. Each packet meets those of before or these, never a
-// mixture. Connections of a pod that had no rules go on. When it fails, what was held
-// before holds on for all pods that had rules.
+// Apply enforces the policies. Each packet sees either the old policies or the new ones, never a
+// mixture. Connections of a pod that had no rules stay open. If Apply fails, the old policies stay
+// in force for all pods that had rules.
 func (f *Filter) Apply(p Policies) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -175,7 +174,7 @@ func (f *Filter) Apply(p Policies) error {
 	return f.attach()
 }
 
-// replace writes all under the next number, and has the programs go by that.
+// replace writes all policies as a new generation and switches the programs to it.
 func (f *Filter) replace(p Policies) error {
 	if err := f.remove(f.before); err != nil {
 		return err
@@ -204,12 +203,12 @@ func (f *Filter) write(r generation) error {
 	return f.change(r.number, r.Peers, r.Pods, nil, nil)
 }
 
-// update changes only which numbers addresses and pods have, one by one.
+// update changes only the peer sets of addresses and the rule sets of pods, entry by entry.
 func (f *Filter) update(p Policies) error {
 	peers, gonePeers := differences(f.now.Peers, p.Peers, func(a, b uint32) bool { return a == b })
 	pods, gonePods := differences(f.now.Pods, p.Pods, Pod.equal)
 	if err := f.change(f.now.number, peers, pods, gonePeers, gonePods); err != nil {
-		maps.Copy(f.now.Peers, peers) // what may be there is to be removed some time
+		maps.Copy(f.now.Peers, peers) // these may have been written, and must be removed later
 		maps.Copy(f.now.Pods, pods)
 		f.unsure = true
 		return fmt.Errorf("change policies: %w", err)
@@ -235,7 +234,7 @@ func (f *Filter) change(number uint32, peers map[netip.Prefix]uint32, pods map[i
 	return errors.Join(deleteAll(f.coll.Maps["moot_peers"], each(gonePeers, peerOf)), deleteAll(f.coll.Maps["moot_pods"], each(gonePods, podOf)))
 }
 
-// remove takes away what the maps hold of a generation.
+// remove deletes a generation from the maps.
 func (f *Filter) remove(r generation) error {
 	ports, allowed, _ := r.entries()
 	return errors.Join(
@@ -244,8 +243,8 @@ func (f *Filter) remove(r generation) error {
 	)
 }
 
-// attach puts the programs at the devices of the pods that have rules, once these are
-// written, and takes them from those that have none any more.
+// attach attaches the programs to the interfaces of pods that have rules, and detaches them from
+// pods that have none. The rules must already be written.
 func (f *Filter) attach() error {
 	open := map[netip.Addr]bool{}
 	for index, pod := range f.now.Pods {
@@ -267,10 +266,10 @@ func (f *Filter) attach() error {
 		f.attached[index] = pod.isolated()
 	}
 	maps.DeleteFunc(f.attached, func(index int, _ bool) bool { _, there := f.now.Pods[index]; return !there })
-	return errors.Join(append(errs, f.noteConnections(open))...) // and those that began meanwhile
+	return errors.Join(append(errs, f.noteConnections(open))...) // again, for connections opened meanwhile
 }
 
-// Renew puts the programs back where somebody removed them.
+// Renew attaches the programs again, in case somebody removed them.
 func (f *Filter) Renew() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -283,16 +282,15 @@ func (f *Filter) Renew() error {
 	return errors.Join(errs...)
 }
 
-// Holds says whether the policies hold for the pod at a device.
-func (f *Filter) Holds(device int) bool {
+// Enforced reports whether the policies are in force for the pod with this interface index.
+func (f *Filter) Enforced(device int) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	pod, is := f.now.Pods[device]
 	return is && pod.isolated() == f.attached[device]
 }
 
-// podHooks are the programs at a pod's device: what leaves the host's end comes in at the
-// pod's.
+// podHooks returns the hooks of a pod's interface. Egress on the host end is ingress for the pod.
 func podHooks(device netlink.Link) []hook {
 	return []hook{{device, true, podPrefix + "in"}, {device, false, podPrefix + "out"}}
 }
@@ -301,16 +299,16 @@ func (f *Filter) setPrograms(index int, on bool) error {
 	device, err := netlink.LinkByIndex(index)
 	if err != nil {
 		if _, gone := errors.AsType[netlink.LinkNotFoundError](err); gone {
-			return nil // and the pod with it
+			return nil // the pod is gone too
 		}
-		return fmt.Errorf("find device %d of a pod: %w", index, err)
+		return fmt.Errorf("find pod interface %d: %w", index, err)
 	}
 	if !on {
 		return removeFilters(device, isPodProgram)
 	}
 	for _, h := range podHooks(device) {
 		if err := attachFilter(h, f.coll.Programs[h.program]); err != nil {
-			return fmt.Errorf("set policies at device %s: %w", device.Attrs().Name, err)
+			return fmt.Errorf("attach policies to interface %s: %w", device.Attrs().Name, err)
 		}
 	}
 	return nil
@@ -320,8 +318,8 @@ const podPrefix = "pod_"
 
 func isPodProgram(name string, _ uint32) bool { return strings.HasPrefix(name, podPrefix) }
 
-// RemoveFilters takes the programs of all [Filter]s, also of processes before, from the
-// devices of this network namespace.
+// RemoveFilters detaches the programs of all [Filter]s, including those of earlier processes, from
+// the interfaces of this network namespace.
 func RemoveFilters() error {
 	return eachFiltered(func(device netlink.Link) error { return removeFilters(device, isPodProgram) })
 }
@@ -330,7 +328,7 @@ func podKeyOf(generation uint32, index int) podKey {
 	return podKey{Generation: generation, Ifindex: uint32(index)} //nolint:gosec // the kernel's
 }
 
-// keysOf returns the entries of m with the keys that a map of the kernel has for them.
+// keysOf returns the entries of m, with its keys converted for a kernel map.
 func keysOf[K comparable, V, Key any](m map[K]V, key func(K) Key) ([]Key, []V) {
 	keys, values := make([]Key, 0, len(m)), make([]V, 0, len(m))
 	for k, v := range m {
@@ -347,7 +345,7 @@ func each[K, Key any](list []K, key func(K) Key) []Key {
 	return out
 }
 
-// differences returns what is new or another in next, and the keys that it lacks.
+// differences returns the entries that are new or changed in next, and the keys that next lacks.
 func differences[K comparable, V any](now, next map[K]V, equal func(V, V) bool) (changed map[K]V, gone []K) {
 	changed = map[K]V{}
 	for k, v := range next {

@@ -9,9 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// noteConnections enters the open connections of pods that had no rules so far, by their
-// addresses, so that the rules do not cut them. A pod began those that do not end at a
-// port where it listens.
+// noteConnections records the open connections of pods that had no rules so far, so that the new
+// rules do not break them. A connection counts as opened by the pod unless the pod listens on its
+// local port.
 func (f *Filter) noteConnections(pods map[netip.Addr]bool) error {
 	if len(pods) == 0 {
 		return nil
@@ -28,7 +28,7 @@ func (f *Filter) noteConnections(pods map[netip.Addr]bool) error {
 	defer closeAll(spaces)
 	var conns []connKey
 	for _, space := range spaces {
-		err = errors.Join(err, inside(space, func() error {
+		err = errors.Join(err, inNamespace(space, func() error {
 			for proto, list := range socketLists {
 				found, err := connectionsOf(proto, list, pods)
 				if err != nil {
@@ -44,12 +44,13 @@ func (f *Filter) noteConnections(pods map[netip.Addr]bool) error {
 		seen[i] = now
 	}
 	if putErr := putAll(f.coll.Maps["moot_conns"], conns, seen); putErr != nil {
-		err = errors.Join(err, fmt.Errorf("note open connections: %w", putErr))
+		err = errors.Join(err, fmt.Errorf("record open connections: %w", putErr))
 	}
 	return err
 }
 
-// connectionsOf lists those of one protocol in the network namespace of the calling thread.
+// connectionsOf lists the pods' connections of one protocol in the network namespace of the calling
+// thread.
 func connectionsOf(proto Protocol, list func(uint8) ([]*netlink.Socket, error), pods map[netip.Addr]bool) ([]connKey, error) {
 	listens := map[uint16]bool{}
 	var conns []connKey

@@ -40,8 +40,8 @@ func peerKeyOf(generation uint32, p netip.Prefix) peerKey {
 	return peerKey{Bits: key.Bits, Generation: generation, Addr: key.Addr}
 }
 
-// portKeysOf cuts the range into prefixes: from its start on always the largest that
-// begins there and does not go past the end.
+// portKeysOf splits the range into prefixes. Each is the largest that starts at the next port and
+// ends within the range.
 func portKeysOf(generation, ports uint32, r PortRange) []portKey {
 	const before = 32 + 32 + 8 // bits of the key before the port's
 	var keys []portKey

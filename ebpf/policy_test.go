@@ -107,7 +107,7 @@ func TestPoliciesLetThroughWhatTheySay(t *testing.T) {
 	for _, c := range []struct {
 		name            string
 		ingress, egress uint32
-		allowed         map[Passage]uint32
+		allowed         map[RulePeers]uint32
 		ports           map[uint32][]PortRange
 		// Who reaches whom by TCP and by UDP.
 		toPod, toOut map[string]bool
@@ -117,12 +117,12 @@ func TestPoliciesLetThroughWhatTheySay(t *testing.T) {
 			toOut: map[string]bool{"podb tcp": true, "podb udp": true, "out tcp": true}},
 		{name: "nobody out", egress: 1, toPod: map[string]bool{"podb tcp": true, "podb udp": true, "out udp": true},
 			toOut: map[string]bool{"podb tcp": false, "podb udp": false, "out tcp": false}},
-		{name: "one pod in", ingress: 1, allowed: map[Passage]uint32{{1, 1}: Everything}, toPod: map[string]bool{"podb tcp": true, "podb udp": true, "out tcp": false}},
-		{name: "an address that is no pod's", ingress: 1, allowed: map[Passage]uint32{{1, 0}: Everything}, toPod: map[string]bool{"podb tcp": false, "out tcp": false}},
-		{name: "by port", ingress: 1, allowed: map[Passage]uint32{{1, 1}: 1, {1, 2}: 2},
+		{name: "one pod in", ingress: 1, allowed: map[RulePeers]uint32{{1, 1}: Everything}, toPod: map[string]bool{"podb tcp": true, "podb udp": true, "out tcp": false}},
+		{name: "an address that is no pod's", ingress: 1, allowed: map[RulePeers]uint32{{1, 0}: Everything}, toPod: map[string]bool{"podb tcp": false, "out tcp": false}},
+		{name: "by port", ingress: 1, allowed: map[RulePeers]uint32{{1, 1}: 1, {1, 2}: 2},
 			ports: map[uint32][]PortRange{1: {{TCP, podPort, podPort}}, 2: {{TCP, 1, podPort - 1}, {TCP, podPort + 1, 65535}, {UDP, 0, 65535}}},
 			toPod: map[string]bool{"podb tcp": true, "podb udp": false, "out tcp": false, "out udp": true}},
-		{name: "both ways, out of order", ingress: 2, egress: 1, allowed: map[Passage]uint32{{1, 1}: 7, {2, 2}: 7}, ports: map[uint32][]PortRange{7: all},
+		{name: "both ways, out of order", ingress: 2, egress: 1, allowed: map[RulePeers]uint32{{1, 1}: 7, {2, 2}: 7}, ports: map[uint32][]PortRange{7: all},
 			toPod: map[string]bool{"podb tcp": false, "out tcp": true, "out udp": true}, toOut: map[string]bool{"podb tcp": true, "podb udp": true, "out tcp": false}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -200,7 +200,7 @@ func TestPoliciesChangeWithoutAGap(t *testing.T) {
 		peers[netip.MustParsePrefix(fmt.Sprintf("10.9.%d.0/24", i%250))] = 3
 		n := uint32(i%3 + 1)
 		return Policies{
-			Peers: peers, Allowed: map[Passage]uint32{{n, 1}: n, {n, 3}: Everything}, Pods: g.has(n, 0),
+			Peers: peers, Allowed: map[RulePeers]uint32{{n, 1}: n, {n, 3}: Everything}, Pods: g.has(n, 0),
 			Ports: map[uint32][]PortRange{n: {{TCP, podPort, podPort + uint16(n)}}},
 		}
 	}
@@ -231,9 +231,9 @@ func TestPoliciesChangeWithoutAGap(t *testing.T) {
 	}
 	g.apply(Policies{})
 	for _, name := range []string{"moot_peers", "moot_allowed", "moot_ports", "moot_pods"} {
-		g.apply(Policies{Allowed: map[Passage]uint32{{1, 1}: 1}}) // what the generation before held goes with the next
+		g.apply(Policies{Allowed: map[RulePeers]uint32{{1, 1}: 1}}) // what the generation before held goes with the next
 		g.apply(Policies{})
-		g.apply(Policies{Allowed: map[Passage]uint32{{1, 1}: 1}})
+		g.apply(Policies{Allowed: map[RulePeers]uint32{{1, 1}: 1}})
 		g.apply(Policies{})
 		var left int
 		var key, value []byte

@@ -1,13 +1,12 @@
-// Package ebpf is the kernel data plane: it balances Services with no chain of
-// rules, for sockets of the node when they connect or send (bpf/sock.c), and for
-// packets from elsewhere at the devices (bpf/packet.c). What is to be served
-// comes in as plain data by [Balancer.Apply] and [Balancer.Resync] and lies in
-// maps; the programs choose. [Probe] tells whether the kernel can.
+// Package ebpf is the kernel data plane. It balances Services without rule chains: for local
+// sockets when they connect or send (bpf/sock.c), and for external packets at the network
+// interfaces (bpf/packet.c). It also enforces NetworkPolicies ([Filter]). [Balancer.Apply] and
+// [Balancer.Resync] write plain data into maps, and the programs choose the backends. [Probe]
+// checks the kernel's support. README.md says where to start.
 //
-// It owns no goroutine. Programs, maps and links are pinned: they go on without
-// the daemon, and the next one adopts them. It refuses to guess: a feature that
-// could not be probed is reported with the reason, and a map without room is an
-// error, not a Service half served.
+// The package owns no goroutine. The balancer's programs, maps and links are pinned: they keep
+// working without the daemon, and the next daemon adopts them. A feature that cannot be probed is
+// reported with the reason. A full map is an error, and never leaves a Service half served.
 package ebpf
 
 import (
@@ -20,20 +19,20 @@ import (
 	"github.com/cilium/ebpf/features"
 )
 
-// Feature is one thing the data plane wants of the kernel.
+// Feature is a kernel feature that the data plane uses.
 type Feature struct {
 	Name     string
 	Required bool   // without it kube-proxy has to serve
-	Why      string // what it is for
-	Err      error  // nil when the kernel has it; else why it is unusable
+	Why      string // what it is used for
+	Err      error // why it is unusable; nil if it works
 }
 
 // Probe asks the running kernel for each feature. It needs root and takes some
 // tenths of a second.
 func Probe() []Feature {
 	return []Feature{
-		{"Moot's programs", true, "the kernel's verifier has the last word", probePrograms()},
-		{"BTF", false, "functions of the kernel's that programs may call", probeBTF()},
+		{"Moot's programs", true, "the kernel's verifier must accept them", probePrograms()},
+		{"BTF", false, "lets programs call kernel functions", probeBTF()},
 		{"cgroup sock_addr", true, "Service addresses are chosen when a socket connects", features.HaveProgramType(ebpf.CGroupSockAddr)},
 		{"tc classifier", true, "NodePort traffic from outside", features.HaveProgramType(ebpf.SchedCLS)},
 		{"NetworkPolicies", false, "the programs that enforce them", probeFilter()},
@@ -43,7 +42,7 @@ func Probe() []Feature {
 	}
 }
 
-// probePrograms loads what [Open] loads, with maps of its own.
+// probePrograms loads the same programs as [Open], with temporary maps.
 func probePrograms() error {
 	if _, err := netnsCookie(); err != nil {
 		return err
@@ -84,7 +83,7 @@ func probeBTF() error {
 }
 
 func probeKfunc(name string) error {
-	defer btf.FlushKernelSpec() // 40 MB that the package would keep
+	defer btf.FlushKernelSpec() // frees a cache of 40 MB
 	spec, err := btf.LoadKernelSpec()
 	if err != nil {
 		return fmt.Errorf("load kernel type information: %w", err)

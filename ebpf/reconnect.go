@@ -14,13 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A datagram socket that is connected sends to the backend that connect gave it,
-// past every hook that could choose another. When that backend goes, the socket is
-// connected to the Service once more, in place of its owner, who may never do it:
-// clients of statsd ignore errors. They notice nothing, as with kube-proxy, where
-// the next datagram goes to another backend.
+// A connected UDP socket sends to the backend that it got in connect, and no hook can choose
+// another. When that backend is removed, this file connects the socket to the Service again. The
+// socket's owner might never do so: statsd clients, for example, ignore errors. The owner notices
+// nothing, just as with kube-proxy, where the next datagram goes to another backend.
 
-// connected is a datagram socket that a Service led to a backend.
+// connected is a UDP socket that a Service connected to a backend.
 type connected struct {
 	cookie  uint64
 	inode   uint32
@@ -31,23 +30,23 @@ type connected struct {
 // closedPort is CLOSED_PORT of bpf/sock.c.
 const closedPort = 1
 
-// refuses says whether sockets are led there whose Service nobody serves.
-func (b *Balancer) refuses(at netip.AddrPort) bool {
+// isClosedPort reports whether at is where sockets are sent if their Service has no backends.
+func (b *Balancer) isClosedPort(at netip.AddrPort) bool {
 	return at.Port() == closedPort && slices.Contains(b.cfg.Addresses, at.Addr())
 }
 
-// reconnect connects the datagram sockets of the dead to their Services again, and
-// those whose Service nobody served and somebody does. What is left are sockets of
-// Services that are gone, or whose owner was not found.
+// reconnect connects UDP sockets to their Services again if their backend is dead, or if their
+// Service had no backends and has one now. It skips sockets whose Service is gone or whose owner
+// cannot be found.
 func (b *Balancer) reconnect(ctx context.Context, dead targets, spaces []*os.File) error {
 	sockets, err := b.connectedTo(spaces, func(at netip.AddrPort) bool {
 		opening, is := dead[endpoint{at, UDP}]
-		return is && !opening || b.refuses(at)
+		return is && !opening || b.isClosedPort(at)
 	})
 	errs := []error{err}
-	lost := map[string]connected{} // by what their descriptors link to
+	lost := map[string]connected{} // by the link target of their descriptors
 	for _, s := range sockets {
-		if known, served := b.serves(s.asked); served || known && !b.refuses(s.backend) {
+		if known, served := b.serves(s.asked); served || known && !b.isClosedPort(s.backend) {
 			lost[fmt.Sprintf("socket:[%d]", s.inode)] = s
 		}
 	}
@@ -76,12 +75,12 @@ func (b *Balancer) reconnect(ctx context.Context, dead targets, spaces []*os.Fil
 		}
 	}
 	if moved > 0 {
-		b.cfg.Log.Info("datagram sockets were connected to their Services again, as their backends changed", "sockets", moved)
+		b.cfg.Log.Info("reconnected UDP sockets whose backends changed", "sockets", moved)
 	}
 	return errors.Join(errs...)
 }
 
-// datagrams says whether any flows of datagrams are to be ended.
+// datagrams reports whether any UDP flows must be ended.
 func (t targets) datagrams() bool {
 	for at, opening := range t {
 		if at.proto == UDP && !opening {
@@ -91,7 +90,7 @@ func (t targets) datagrams() bool {
 	return false
 }
 
-// takeRevived says whether sockets may wait for a Service that has a backend since.
+// takeRevived reports whether a UDP Service got its first backend since the last call.
 func (b *Balancer) takeRevived() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -100,17 +99,17 @@ func (b *Balancer) takeRevived() bool {
 	return revived
 }
 
-// serves says whether the address is one of a Service for datagrams of this node's
-// sockets, and whether that has backends.
+// serves reports whether the address is a UDP frontend for local sockets, and whether it has
+// backends.
 func (b *Balancer) serves(asked netip.AddrPort) (known, served bool) {
-	node := netip.IPv4Unspecified() // any address of the node's
+	node := netip.IPv4Unspecified() // any address of the node
 	if asked.Addr().Is6() {
 		node = netip.IPv6Unspecified()
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, addr := range []netip.Addr{asked.Addr(), node} {
-		e := b.held[keyOf(Frontend{Addr: netip.AddrPortFrom(addr, asked.Port()), Protocol: UDP, Side: Inside})]
+		e := b.entries[keyOf(Frontend{Addr: netip.AddrPortFrom(addr, asked.Port()), Protocol: UDP, Side: Inside})]
 		if e != nil {
 			return true, e.service.Slots > 0
 		}
@@ -118,9 +117,9 @@ func (b *Balancer) serves(asked netip.AddrPort) (known, served bool) {
 	return false, false
 }
 
-// Led lists the backends that Services led connected datagram sockets to, those of
-// a time before this process too.
-func (b *Balancer) Led() ([]Target, error) {
+// ConnectedUDPBackends lists the backends that Services have connected UDP sockets to, including
+// sockets that are older than this process.
+func (b *Balancer) ConnectedUDPBackends() ([]Target, error) {
 	spaces, err := b.namespaces()
 	defer closeAll(spaces)
 	sockets, listErr := b.connectedTo(spaces, func(netip.AddrPort) bool { return true })
@@ -135,13 +134,13 @@ func (b *Balancer) Led() ([]Target, error) {
 	return out, errors.Join(err, listErr)
 }
 
-// connectedTo lists the datagram sockets in the namespaces that Services led to
-// backends for which is is true.
+// connectedTo lists the UDP sockets in the namespaces that Services connected to a backend for
+// which the function returns true.
 func (b *Balancer) connectedTo(spaces []*os.File, is func(netip.AddrPort) bool) ([]connected, error) {
 	var out []connected
 	var errs []error
 	for _, space := range spaces {
-		err := inside(space, func() error {
+		err := inNamespace(space, func() error {
 			for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 				sockets, err := netlink.SocketDiagUDP(family)
 				if err != nil {
@@ -152,7 +151,7 @@ func (b *Balancer) connectedTo(spaces []*os.File, is func(netip.AddrPort) bool) 
 					if !ok || !is(at) {
 						continue
 					}
-					if from, led := b.originOf(s, UDP, at); led {
+					if from, viaService := b.originOf(s, UDP, at); viaService {
 						out = append(out, connected{cookieOf(s), s.INode, at, addrPort(from.Addr, from.Port)})
 					}
 				}
@@ -188,7 +187,7 @@ func connectAgain(pid, number string, s connected) error {
 	}
 	defer func() { _ = unix.Close(fd) }()
 	if cookie, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE); err != nil || cookie != s.cookie {
-		return nil //nolint:nilerr // closed, and the number is another's
+		return nil //nolint:nilerr // closed, and the descriptor number was reused
 	}
 	family, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
 	if err != nil {

@@ -153,7 +153,7 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 		t.Fatal(err)
 	}
 	b = openNode(t, cfg)
-	waiting, err := b.Led()
+	waiting, err := b.ConnectedUDPBackends()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -171,11 +171,11 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 		t.Fatal(err)
 	}
 	b = openNode(t, cfg)
-	led, err := b.Led()
-	if err != nil || len(led) != 2 {
-		t.Fatalf("sockets are led to %v, %v; want two backends", led, err)
+	viaService, err := b.ConnectedUDPBackends()
+	if err != nil || len(viaService) != 2 {
+		t.Fatalf("sockets are led to %v, %v; want two backends", viaService, err)
 	}
-	if _, err := b.Disconnect(t.Context(), led); err != nil {
+	if _, err := b.Disconnect(t.Context(), viaService); err != nil {
 		t.Error(err)
 	}
 	check("10.42.0.3", "fd42::3")

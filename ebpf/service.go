@@ -35,9 +35,8 @@ const (
 	Outside Side = 1 // packets that reach this node from elsewhere
 )
 
-// Frontend is what clients connect to. The unspecified address of a family
-// stands for every address of this node that [Balancer.SetAddresses] names: a
-// NodePort.
+// Frontend is an address that clients connect to. The unspecified address stands for every address
+// given to [Balancer.SetAddresses], which makes a NodePort.
 type Frontend struct {
 	Addr     netip.AddrPort
 	Protocol Protocol
@@ -52,50 +51,48 @@ func (f Frontend) String() string {
 	return fmt.Sprintf("%s %s from %s", f.Protocol, f.Addr, side)
 }
 
-// Backend is who answers.
+// Backend is an endpoint that receives a frontend's traffic.
 type Backend struct {
 	Addr  netip.AddrPort
-	Local bool // runs on this node: its client's address can stay as it is
+	Local bool // runs on this node, so the client's address need not be translated
 }
 
-// Service is where a frontend leads: plain data, one port of one Service in one
+// Service holds the backends and options of a frontend: one port of one Service in one address
 // family.
 type Service struct {
-	Name     string    // "namespace/name:port", for people
-	Backends []Backend // who takes new connections; the order does not matter
-	// Draining are those that still answer, which need not leave out who takes new
-	// connections: flows of datagrams from outside that were led to one stay with
-	// it. TCP connections do anyway.
+	Name     string // "namespace/name:port", for messages
+	Backends []Backend // receive new connections; the order does not matter
+	// Draining lists the backends that still answer; it may overlap with Backends. External UDP
+	// flows stay with such a backend. TCP connections always stay with theirs.
 	Draining []Backend
-	// Affinity is how long after its last connection a client comes back to the
-	// same backend, in whole seconds; 0: each connection is free.
+	// Affinity is how long after its last connection a client still gets the same backend, in whole
+	// seconds. 0 turns affinity off.
 	Affinity time.Duration
-	// Drop makes a frontend without backends say nothing. Otherwise it refuses.
+	// Drop makes a frontend without backends drop packets. Otherwise it rejects them.
 	Drop bool
-	// Sources, when not empty, are the only clients let in, from outside.
+	// Sources, if not empty, lists the only external clients that are allowed.
 	Sources []netip.Prefix
-	// Plain saves the Maglev table of a frontend from outside, 2 KB and more. Then a
-	// change of backends leads most clients elsewhere with their next connection, and
-	// another node may lead them elsewhere, too.
-	Plain bool
+	// NoMaglev omits the Maglev table of an outside frontend, which saves 2 KB or more. Then most
+	// clients get another backend for their next connection when the backends change, and nodes may
+	// choose different backends for the same client.
+	NoMaglev bool
 }
 
-// maxBackends is how many one frontend can have: what a Maglev table has room for.
+// maxBackends is the limit for one frontend: the size of the largest Maglev table.
 const maxBackends = 65521
 
-// plain says whether it is an address and port, with no zone, that is written in
-// one way only.
-func plain(at netip.AddrPort) bool {
+// canonical reports whether at has an address and a port, no zone, and is not IPv4-mapped.
+func canonical(at netip.AddrPort) bool {
 	return at.IsValid() && at.Port() != 0 && at.Addr().Zone() == "" && !at.Addr().Is4In6()
 }
 
-// valid says whether frontend and service belong together.
+// valid returns an error if the frontend or service is invalid, or they do not match.
 func valid(f Frontend, s Service) error {
 	if err := f.valid(); err != nil {
 		return err
 	}
 	for _, b := range slices.Concat(s.Backends, s.Draining) {
-		if !plain(b.Addr) || b.Addr.Addr().IsUnspecified() || b.Addr.Addr().Is4() != f.Addr.Addr().Is4() {
+		if !canonical(b.Addr) || b.Addr.Addr().IsUnspecified() || b.Addr.Addr().Is4() != f.Addr.Addr().Is4() {
 			return fmt.Errorf("frontend %s: backend %s: not an address and port of its family", f, b.Addr)
 		}
 	}
@@ -103,7 +100,7 @@ func valid(f Frontend, s Service) error {
 		return fmt.Errorf("frontend %s: %d backends, more than %d", f, len(s.Backends), maxBackends)
 	}
 	if len(s.Sources) > 0 && f.Side != Outside {
-		return fmt.Errorf("frontend %s: clients are told by their addresses from outside only", f)
+		return fmt.Errorf("frontend %s: source ranges apply only to outside frontends", f)
 	}
 	for _, p := range s.Sources {
 		if !p.IsValid() {
@@ -117,7 +114,7 @@ func valid(f Frontend, s Service) error {
 }
 
 func (f Frontend) valid() error {
-	if !plain(f.Addr) {
+	if !canonical(f.Addr) {
 		return fmt.Errorf("frontend %s: not an address and port", f)
 	}
 	if f.Protocol != TCP && f.Protocol != UDP {

@@ -10,19 +10,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// sizedMaps are those that the sources in bpf size for each GiB of memory.
+// sizedMaps are the maps whose size in the C sources is per GiB of memory.
 var sizedMaps = [...]string{
 	"moot_services", "moot_slots", "moot_tables", "moot_members", "moot_affinity", "moot_origins", "moot_asked", "moot_flows",
 	"moot_conns",
 }
 
-// maxFactor is how many GiB the maps are sized for at most: of 524288 Services'
-// frontends, 1048576 backends of theirs and 131072 connections from outside. They
-// take 16 MiB on a machine of 1 GiB and 122 MiB on one of 8 and more, empty.
+// maxFactor limits the GiB that the maps are sized for. At the limit they hold 524288 frontends,
+// 1048576 backends and 131072 external connections. Empty, they take 16 MiB on a machine with 1
+// GiB, and 122 MiB on one with 8 GiB or more.
 const maxFactor = 8
 
-// sizeFactor is the memory in GiB, up to the next power of two, within bounds:
-// machines that report a little less than they have are sized alike.
+// sizeFactor returns the memory in GiB, rounded up to a power of two, and at most maxFactor.
+// Rounding up covers machines that report a little less than they have.
 func sizeFactor(memory uint64) uint32 {
 	factor := uint32(1)
 	for factor < maxFactor && uint64(factor)<<30 < memory {
@@ -31,8 +31,8 @@ func sizeFactor(memory uint64) uint32 {
 	return factor
 }
 
-// setSizes sizes the maps of spec by this machine's memory. What is pinned keeps
-// its size until the machine boots, rather than be made anew without its content.
+// setSizes sizes the maps of spec by this machine's memory. A pinned map keeps its size until the
+// next boot, because recreating it would lose its content.
 func setSizes(spec *ebpf.CollectionSpec, pins string) error {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
@@ -45,17 +45,17 @@ func setSizes(spec *ebpf.CollectionSpec, pins string) error {
 			continue // not one of this program's
 		}
 		m.MaxEntries *= factor
-		held, err := ebpf.LoadPinnedMap(filepath.Join(pins, name), nil)
+		pinned, err := ebpf.LoadPinnedMap(filepath.Join(pins, name), nil)
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
 		if err != nil {
 			return fmt.Errorf("load pinned map %s: %w", name, err)
 		}
-		if held.Type() == m.Type && held.KeySize() == m.KeySize && held.ValueSize() == m.ValueSize {
-			m.MaxEntries = held.MaxEntries()
+		if pinned.Type() == m.Type && pinned.KeySize() == m.KeySize && pinned.ValueSize() == m.ValueSize {
+			m.MaxEntries = pinned.MaxEntries()
 		}
-		_ = held.Close()
+		_ = pinned.Close()
 	}
 	return nil
 }

@@ -6,18 +6,18 @@ import (
 	"slices"
 )
 
-// entry is what the maps hold of a frontend.
+// entry records what the maps hold for a frontend.
 type entry struct {
 	service service
-	digest  uint64 // of all that is written for it; 0: not known
-	slots   uint32 // how many lie in moot_slots
-	parts   uint32 // and in moot_tables
-	table   uint64 // of a table that was adopted and not compared yet: its sum
+	digest  uint64 // hash of everything written for it; 0 if unknown
+	slots   uint32 // number of entries in moot_slots
+	parts   uint32 // number of entries in moot_tables
+	table   uint64 // sum of an adopted table that has not been compared yet
 	members map[memberKey]uint8
 	sources map[sourceKey]bool
 }
 
-// change is how one frontend comes from its old entry to its next.
+// change moves one frontend from its old entry to its next.
 type change struct {
 	front     Frontend
 	name      string
@@ -27,16 +27,15 @@ type change struct {
 	table     []table
 }
 
-// Apply makes each frontend of set lead where it says and takes the frontends of
-// gone away. Each switches at once from its old backends to its new; one that
-// leads there already costs no write. What could not be done is in the error, by
-// frontend, and all else is done.
+// Apply writes the frontends in set and removes those in gone. Each frontend switches atomically
+// from its old backends to the new ones. An unchanged frontend costs no write. The error names the
+// frontends that failed; all others are applied.
 func (b *Balancer) Apply(set map[Frontend]Service, gone []Frontend) error {
 	keys := make([]frontendKey, 0, len(gone))
 	var errs []error
 	for _, f := range gone {
 		if err := f.valid(); err != nil {
-			errs = append(errs, fmt.Errorf("take away: %w", err))
+			errs = append(errs, fmt.Errorf("remove: %w", err))
 			continue
 		}
 		keys = append(keys, keyOf(f))
@@ -46,19 +45,19 @@ func (b *Balancer) Apply(set map[Frontend]Service, gone []Frontend) error {
 	return errors.Join(append(errs, b.dropLocked(keys), b.setLocked(set))...)
 }
 
-// Resync makes the maps hold exactly want. It goes by what it wrote or adopted:
-// it does not read them again.
+// Resync makes the maps hold exactly want. It relies on its record of what it wrote or adopted, and
+// does not read the maps again.
 func (b *Balancer) Resync(want map[Frontend]Service) error {
 	keep := map[frontendKey]bool{}
 	for f := range want {
-		if f.valid() == nil { // else told below
+		if f.valid() == nil { // otherwise setLocked reports it
 			keep[keyOf(f)] = true
 		}
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	var gone []frontendKey
-	for key := range b.held {
+	for key := range b.entries {
 		if !keep[key] {
 			gone = append(gone, key)
 		}
@@ -70,8 +69,8 @@ func (b *Balancer) Resync(want map[Frontend]Service) error {
 	return errors.Join(errs...)
 }
 
-// setLocked makes the changes some at a time: so many that calls to the kernel
-// count little, and so few that none waits long for the others.
+// setLocked writes the changes in batches: large enough to save system calls, and small enough that
+// no change waits long.
 func (b *Balancer) setLocked(set map[Frontend]Service) error {
 	var errs []error
 	var some []*change
@@ -87,20 +86,20 @@ func (b *Balancer) setLocked(set map[Frontend]Service) error {
 		some = append(some, c)
 		writes += 1 + len(c.slots) + len(c.table) + len(c.next.members)
 		if writes >= maxBatch {
-			errs = append(errs, b.make(some))
+			errs = append(errs, b.commit(some))
 			some, writes = some[:0], 0
 		}
 	}
-	return errors.Join(append(errs, b.make(some))...)
+	return errors.Join(append(errs, b.commit(some))...)
 }
 
-// number returns a number that no frontend and no set has.
+// number returns a number that no frontend and no set uses.
 func (b *Balancer) number() uint32 {
 	b.next++
 	return b.next - 1
 }
 
-// plan returns what to change, or nil if the maps say so already.
+// plan returns the change for a frontend, or nil if the maps are up to date.
 func (b *Balancer) plan(f Frontend, s Service) (*change, error) {
 	if err := valid(f, s); err != nil {
 		return nil, fmt.Errorf("set %s of %s: %w", f, s.Name, err)
@@ -119,12 +118,12 @@ func (b *Balancer) plan(f Frontend, s Service) (*change, error) {
 	if len(s.Sources) > 0 {
 		next.service.Flags |= serviceSources
 	}
-	if s.Plain {
+	if s.NoMaglev {
 		next.service.Flags |= servicePlain
 	}
 	sources := sourcesOf(s.Sources)
 	next.digest = b.digest(next.service, slots, draining, hasMembers(key, next.service), sources)
-	old, known := b.held[key]
+	old, known := b.entries[key]
 	same := known && old.digest == next.digest
 	if same && old.table == 0 {
 		return nil, nil //nolint:nilnil // nothing to change
@@ -160,25 +159,25 @@ func (b *Balancer) plan(f Frontend, s Service) (*change, error) {
 	return c, nil
 }
 
-// revives says whether sockets may wait for it that were refused before.
+// revives reports whether the change gives a UDP frontend its first backend. Sockets may be waiting
+// for that.
 func (c *change) revives() bool {
 	return c.front.Protocol == UDP && c.front.Side == Inside && c.old.service.Slots == 0 && c.next.service.Slots > 0
 }
 
-// hasTable says whether a Maglev table leads to the frontend's slots.
+// hasTable reports whether the frontend has a Maglev table.
 func hasTable(key frontendKey, s service) bool {
 	return Side(key.Side) == Outside && s.Flags&servicePlain == 0
 }
 
-// hasMembers says whether the programs look for the backends of the frontend by
-// address.
+// hasMembers reports whether the programs look up the frontend's backends by address.
 func hasMembers(key frontendKey, s service) bool {
 	return s.Affinity != 0 || Side(key.Side) == Outside
 }
 
-// make writes what is new, switches the frontends to it, and deletes what was
-// before. When one fails, all are made one by one, so that it alone fails.
-func (b *Balancer) make(some []*change) error {
+// commit writes the new entries, switches the frontends to them, and deletes the old entries. If
+// the batch fails, it commits the changes one by one, so that only the faulty one fails.
+func (b *Balancer) commit(some []*change) error {
 	if len(some) == 0 {
 		return nil
 	}
@@ -194,22 +193,22 @@ func (b *Balancer) make(some []*change) error {
 	}
 	switch {
 	case err == nil:
-		var rest remains
+		var rest garbage
 		for _, c := range some {
-			b.held[c.key] = c.next
+			b.entries[c.key] = c.next
 			b.revived = b.revived || c.revives()
 			rest.add(c.old, c.next)
 		}
 		return b.clear(&rest)
 	case len(some) == 1:
-		c := some[0] // nothing leads to what was written
-		var rest remains
+		c := some[0] // no frontend refers to the written entries
+		var rest garbage
 		rest.add(c.next, c.old)
 		return fmt.Errorf("set %s of %s: %w", c.front, c.name, errors.Join(err, b.clear(&rest)))
 	}
 	var errs []error
 	for _, c := range some {
-		errs = append(errs, b.make([]*change{c}))
+		errs = append(errs, b.commit([]*change{c}))
 	}
 	return errors.Join(errs...)
 }
@@ -244,22 +243,22 @@ func (b *Balancer) write(some []*change) error {
 		for key := range c.next.sources {
 			m := b.coll.Maps["moot_sources"]
 			if err := m.Put(key, uint8(1)); err != nil {
-				return fmt.Errorf("write sources: %w", full(m, err))
+				return fmt.Errorf("write sources: %w", explainFull(m, err))
 			}
 		}
 	}
 	return nil
 }
 
-// remains are entries of the maps that nothing leads to.
-type remains struct {
+// garbage lists map entries that no frontend refers to.
+type garbage struct {
 	slots, tables []slotKey
 	members       []memberKey
 	sources       []sourceKey
 }
 
-// add adds what the maps hold of e and not of keep.
-func (r *remains) add(e, keep *entry) {
+// add adds the map entries of e that keep does not have.
+func (r *garbage) add(e, keep *entry) {
 	for i := range e.slots {
 		r.slots = append(r.slots, slotKey{e.service.Set, i})
 	}
@@ -278,7 +277,7 @@ func (r *remains) add(e, keep *entry) {
 	}
 }
 
-func (b *Balancer) clear(r *remains) error {
+func (b *Balancer) clear(r *garbage) error {
 	errs := []error{
 		deleteAll(b.coll.Maps["moot_slots"], r.slots), deleteAll(b.coll.Maps["moot_tables"], r.tables),
 		deleteAll(b.coll.Maps["moot_members"], r.members),
@@ -290,20 +289,20 @@ func (b *Balancer) clear(r *remains) error {
 }
 
 func (b *Balancer) dropLocked(keys []frontendKey) error {
-	var rest remains
+	var rest garbage
 	known := make([]frontendKey, 0, len(keys))
 	for _, key := range keys {
-		if _, held := b.held[key]; held {
+		if _, entries := b.entries[key]; entries {
 			known = append(known, key)
 		}
 	}
 	if err := deleteAll(b.coll.Maps["moot_services"], known); err != nil {
-		return fmt.Errorf("take away services: %w", err)
+		return fmt.Errorf("remove services: %w", err)
 	}
 	for _, key := range known {
-		if e, held := b.held[key]; held { // not named twice
+		if e, entries := b.entries[key]; entries { // the key may be listed twice
 			rest.add(e, &entry{})
-			delete(b.held, key)
+			delete(b.entries, key)
 		}
 	}
 	return b.clear(&rest)

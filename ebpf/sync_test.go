@@ -21,7 +21,7 @@ func shop() map[Frontend]Service {
 		frontend("10.43.0.5:80", TCP):                            {Name: "many", Backends: backendsOf(near + 1)},
 		frontend("10.43.0.6:80", TCP):                            {Name: "as many as lie near", Backends: backendsOf(near)},
 		{netip.MustParseAddrPort("0.0.0.0:30083"), TCP, Outside}: {Name: "many outside", Backends: backendsOf(near + 1)},
-		{netip.MustParseAddrPort("10.43.0.5:80"), TCP, Outside}:  {Name: "plain", Backends: backendsOf(near + 1), Plain: true},
+		{netip.MustParseAddrPort("10.43.0.5:80"), TCP, Outside}:  {Name: "plain", Backends: backendsOf(near + 1), NoMaglev: true},
 		frontend("10.43.0.2:80", TCP):                            {Name: "affinity", Backends: pods, Affinity: time.Hour},
 		frontend("10.43.0.3:80", UDP):                            {Name: "none"},
 		frontend("10.43.0.4:80", UDP):                            {Name: "silent", Drop: true},
@@ -109,7 +109,7 @@ func TestUnchangedFrontendsAreNotWritten(t *testing.T) {
 			"a range":    func(s *Service) { s.Sources = []netip.Prefix{netip.MustParsePrefix("10.9.0.0/16")} },
 			"its length": func(s *Service) { s.Sources = []netip.Prefix{netip.MustParsePrefix("10.9.0.0/17")} },
 		} {
-			before := b.held[keyOf(f)].service
+			before := b.entries[keyOf(f)].service
 			s := shop()[f]
 			change(&s)
 			if len(s.Sources) > 0 && f.Side == Inside {
@@ -122,7 +122,7 @@ func TestUnchangedFrontendsAreNotWritten(t *testing.T) {
 			if err := b.Apply(map[Frontend]Service{f: s}, nil); err != nil {
 				t.Fatal(err)
 			}
-			if after := b.held[keyOf(f)].service; after.Set == before.Set || after.ID != before.ID || b.next != next+1 {
+			if after := b.entries[keyOf(f)].service; after.Set == before.Set || after.ID != before.ID || b.next != next+1 {
 				t.Errorf("%s, %s changed: %+v, before %+v, %d numbers taken", f, what, after, before, b.next-next)
 			}
 		}
@@ -151,7 +151,7 @@ func TestHalfWrittenIsWrittenAgain(t *testing.T) {
 	}
 	affine := frontend("10.43.0.2:80", TCP)
 	other := Frontend{netip.MustParseAddrPort("0.0.0.0:30080"), TCP, Outside}
-	one, two := b.held[keyOf(affine)].service, b.held[keyOf(other)].service
+	one, two := b.entries[keyOf(affine)].service, b.entries[keyOf(other)].service
 	stray := memberKey{ID: one.ID, Addr: netip.MustParseAddr("10.42.0.77").As16(), Port: order(80)}
 	err := errors.Join(
 		b.coll.Maps["moot_members"].Put(stray, uint8(0)),
@@ -167,10 +167,10 @@ func TestHalfWrittenIsWrittenAgain(t *testing.T) {
 	if err := b.Resync(shop()); err != nil {
 		t.Fatal(err)
 	}
-	if got := b.held[keyOf(affine)].service; got.Set == one.Set {
+	if got := b.entries[keyOf(affine)].service; got.Set == one.Set {
 		t.Error("a frontend with a member too many was left as it is")
 	}
-	if got := b.held[keyOf(other)].service; got.Set == two.Set {
+	if got := b.entries[keyOf(other)].service; got.Set == two.Set {
 		t.Error("a frontend with another table was left as it is")
 	}
 	var flags uint8

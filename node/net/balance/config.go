@@ -9,26 +9,25 @@ import (
 	"k8s.io/client-go/tools/events"
 )
 
-// Config is what a [Proxier] is told.
+// Config configures a [Proxier].
 type Config struct {
 	NodeName string
-	NodeIPs  []netip.Addr   // this node's addresses among the nodes
+	NodeIPs  []netip.Addr // this node's addresses
 	Pods     []netip.Prefix // networks of all pods
-	Overlay  []string       // devices of the pod network between nodes, which may be absent
+	Overlay  []string // interfaces of the pod network between nodes; they may not exist
 	Homes    []Home
 	Recorder events.EventRecorder
 	Log      *slog.Logger
 }
 
-// Home is a Service that this daemon serves itself, as every other node's does:
-// while it does, its clients on this node stay here, and when it is about to
-// stop they are led to the others.
+// Home is a node-local Service: the daemon on every node serves it. Clients on this node use the
+// local daemon while it serves, and other nodes when it is about to stop.
 type Home struct {
 	Service types.NamespacedName
-	// Own is where this node serves; empty when the Service's endpoints on this
-	// node tell.
+	// Own lists the local server addresses. If it is empty, the Service's endpoints on this node
+	// are used.
 	Own []netip.AddrPort
-	// Serving says whether it serves from the start.
+	// Serving is true if this daemon serves the Service from the start.
 	Serving bool
 }
 

@@ -1,21 +1,17 @@
-// Package balance makes Services and EndpointSlices into what the kernel's data
-// plane ([ebpf.Balancer]) serves. It is a proxy.Provider as kube-proxy's own
-// are: upstream's trackers say what changed, upstream's rules say which
-// endpoints a node may use (traffic policies, topology, termination), and
-// [plan] says which frontends follow.
+// Package balance translates Services and EndpointSlices into frontends for the eBPF data plane
+// ([ebpf.Balancer]). Like kube-proxy's modes, it is a proxy.Provider: upstream's trackers report
+// changes, and upstream's rules select the endpoints that a node may use (traffic policies,
+// topology, termination). [plan] computes the frontends; support for a new Service field starts
+// there.
 //
-// Data flow: the handlers note what changed and wake the loop; the loop takes
-// all that is noted, plans the Services concerned anew, compares with what was
-// planned before and applies the difference, one Service at a time, so that an
-// update of one backend touches the maps of one Service. Then sockets to what is
-// gone are destroyed. Beside it, devices and addresses of the host are kept up
-// to date from netlink.
+// Data flow: the handlers record changes and wake the loop. The loop plans each changed Service
+// again and applies the difference from its previous plan, so an update of one backend touches the
+// map entries of one Service only. Then the sockets that are connected to removed backends are
+// destroyed. Another goroutine follows the host's interfaces and addresses through netlink.
 //
-// Services that this very daemon serves on every node (the API, DNS) are led to
-// this node while it serves them, and to the others' while it does not: see
-// [Home].
+// Node-local Services (the API, DNS) go to this node while its daemon serves them, and to other
+// nodes otherwise: see [Home].
 //
-// [Proxier.Run] owns the loop and the netlink subscriptions; the handlers are
-// called by the informers of whoever feeds it. What is in the kernel stays when
-// it returns. It ignores SCTP ports.
+// [Proxier.Run] owns the loop and the netlink subscriptions. The caller's informers call the
+// handlers. The kernel keeps its state when Run returns. SCTP ports are ignored.
 package balance

@@ -17,32 +17,32 @@ import (
 )
 
 const (
-	hostSettle = 100 * time.Millisecond // changes within this time are handled as one
-	hostResync = 30 * time.Second       // everything is set at least this often
+	hostSettle = 100 * time.Millisecond // changes within this time are batched
+	hostResync = 30 * time.Second // interval of the full resync
 )
 
-// hostKernel is the part of [ebpf.Balancer] that knows the host.
+// hostKernel is the part of [ebpf.Balancer] that takes the host's addresses and interfaces.
 type hostKernel interface {
 	SetAddresses(own []netip.Addr) error
 	SetDevices(uplinks, overlay []string) error
 }
 
-// host is what the data plane has to know of this machine.
+// host describes this machine's network for the data plane.
 type host struct {
-	own      []netip.Addr // on which NodePorts answer
-	uplinks  []string     // devices that packets from elsewhere come in by
-	overlay  []string     // devices of the pod network, those that are there
-	unserved []string     // devices with addresses that packets cannot be balanced on
+	own      []netip.Addr // addresses that serve NodePorts
+	uplinks  []string // interfaces that receive external traffic
+	overlay  []string // existing interfaces of the pod network
+	unserved []string // interfaces that have an address but an unsupported link type
 }
 
-// readHost looks at the machine's devices and addresses. A device that has an
-// address others can reach, of its own, is an uplink: the address on this side of
-// pods' devices is the gateway's, which is on the loopback interface too.
+// readHost lists the machine's interfaces and addresses. An uplink is an interface with a reachable
+// address that is not also on the loopback interface. That excludes the veths of pods, which carry
+// the gateway address.
 func readHost(overlay []string) (host, error) {
 	var h host
 	links, err := netlink.LinkList()
 	if err != nil {
-		return h, fmt.Errorf("list devices: %w", err)
+		return h, fmt.Errorf("list interfaces: %w", err)
 	}
 	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
@@ -73,7 +73,7 @@ func readHost(overlay []string) (host, error) {
 		ownAddress := slices.ContainsFunc(on[a.Index], func(ip netip.Addr) bool { return !loopback[ip] })
 		switch {
 		case !ownAddress || a.EncapType == "loopback":
-		case ebpf.Balances(a.EncapType):
+		case ebpf.CanBalance(a.EncapType):
 			h.uplinks = append(h.uplinks, a.Name)
 		default:
 			h.unserved = append(h.unserved, a.Name)
@@ -87,20 +87,20 @@ func readHost(overlay []string) (host, error) {
 	return h, nil
 }
 
-// Uplinks names the devices by which other machines reach this one.
+// Uplinks lists the interfaces through which other machines reach this node.
 func Uplinks(overlay []string) ([]string, error) {
 	h, err := readHost(overlay)
 	return h.uplinks, err
 }
 
-// watchHost keeps the kernel's side like the machine until ctx ends; ready is
-// called whenever it has looked, also when not all could be set.
+// watchHost keeps the data plane in sync with the host until ctx ends. It calls ready after every
+// attempt, even a failed one.
 func watchHost(ctx context.Context, k hostKernel, overlay []string, log *slog.Logger, ready func()) error {
 	trigger := make(chan struct{}, 1)
 	var listener sync.WaitGroup
 	listener.Go(func() {
 		for ctx.Err() == nil {
-			listen(ctx, trigger, log)
+			subscribeHost(ctx, trigger, log)
 			select {
 			case <-ctx.Done():
 			case <-time.After(retry):
@@ -108,23 +108,23 @@ func watchHost(ctx context.Context, k hostKernel, overlay []string, log *slog.Lo
 		}
 	})
 	defer listener.Wait()
-	return keepHost(ctx, k, overlay, log, trigger, ready)
+	return syncHost(ctx, k, overlay, log, trigger, ready)
 }
 
-// listen triggers at each change of devices and addresses, and once for what it
-// may have missed before. It returns when ctx ends, and when the kernel stopped
-// telling, as it does when it had more to tell than there was room for.
-func listen(ctx context.Context, trigger chan<- struct{}, log *slog.Logger) {
+// subscribeHost signals trigger at each change of an interface or address, and once at the start
+// for changes that it may have missed. It returns when ctx ends or the subscription breaks, for
+// example because the netlink buffer overflowed.
+func subscribeHost(ctx context.Context, trigger chan<- struct{}, log *slog.Logger) {
 	poke := func() {
 		select {
 		case trigger <- struct{}{}:
-		default: // one is waiting already
+		default: // a signal is already pending
 		}
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	missed := func(err error) {
 		if ctx.Err() == nil {
-			log.Info("changes of devices were missed, looking at all of them", "err", err)
+			log.Info("missed interface changes, listing all interfaces again", "err", err)
 		}
 	}
 	links, addrs := make(chan netlink.LinkUpdate, 64), make(chan netlink.AddrUpdate, 64)
@@ -137,7 +137,7 @@ func listen(ctx context.Context, trigger chan<- struct{}, log *slog.Logger) {
 	}
 	both.Go(func() {
 		defer cancel()
-		for range links { // closed when it ends
+		for range links { // closed when the subscription ends
 			poke()
 		}
 	})
@@ -155,12 +155,12 @@ func listen(ctx context.Context, trigger chan<- struct{}, log *slog.Logger) {
 	<-ctx.Done()
 }
 
-// keepHost sets everything each time it looks. What is the same costs little, and
-// nothing else would tell a device from the one of its name, and number, that was
-// there a moment ago, or that somebody removed what was attached.
-func keepHost(ctx context.Context, k hostKernel, overlay []string, log *slog.Logger, trigger <-chan struct{}, ready func()) error {
+// syncHost sets all addresses and interfaces on every pass. That is cheap if nothing changed. It is
+// also the only way to notice an interface that was recreated with the same name and index, or a
+// program that somebody detached.
+func syncHost(ctx context.Context, k hostKernel, overlay []string, log *slog.Logger, trigger <-chan struct{}, ready func()) error {
 	var unserved []string
-	told, pending := "", false
+	logged, pending := "", false
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -168,7 +168,7 @@ func keepHost(ctx context.Context, k hostKernel, overlay []string, log *slog.Log
 		case <-ctx.Done():
 			return nil
 		case <-trigger:
-			if !pending { // a steady stream of changes must not put it off for ever
+			if !pending { // a steady stream of changes must not delay the sync forever
 				timer.Reset(hostSettle)
 			}
 			pending = true
@@ -179,21 +179,21 @@ func keepHost(ctx context.Context, k hostKernel, overlay []string, log *slog.Log
 		now, err := readHost(overlay)
 		if err == nil {
 			if len(now.unserved) > 0 && !slices.Equal(now.unserved, unserved) {
-				log.Warn("NodePorts and external addresses of Services do not answer on devices of this kind", "devices", now.unserved)
+				log.Warn("NodePorts and external Service addresses do not work on interfaces of this type", "devices", now.unserved)
 			}
 			unserved = now.unserved
 			err = errors.Join(k.SetAddresses(now.own), k.SetDevices(now.uplinks, now.overlay))
 		}
 		ready()
 		if err != nil {
-			if told != err.Error() {
+			if logged != err.Error() {
 				log.Warn("Services may not answer from outside, trying again", "err", err)
 			}
-			told = err.Error()
+			logged = err.Error()
 			timer.Reset(retry)
 			continue
 		}
-		told = ""
+		logged = ""
 		timer.Reset(hostResync)
 	}
 }

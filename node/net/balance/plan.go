@@ -13,26 +13,26 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// place is what a plan depends on beside the Service itself.
-type place struct {
+// planContext is the input of a plan other than the Service and its endpoints.
+type planContext struct {
 	node   string
-	labels map[string]string // of the node, as far as topology goes
-	ipv6   bool              // the family that is planned
-	inside []netip.Prefix    // where sockets on this node send from: its addresses and all pods
-	// home says where a Service that this daemon serves is led, nil for others.
-	home *homeward
-	// without are addresses of load balancers that the Service has, but not this port.
+	labels map[string]string // the node's topology labels
+	ipv6   bool // the address family to plan
+	inside []netip.Prefix // source networks of local sockets: the node's addresses and all pods
+	// nodeLocal is nil unless the Service is node-local.
+	nodeLocal *nodeLocalState
+	// without lists the Service's load balancer addresses that lack this port.
 	without []netip.Addr
 }
 
-// homeward is where clients of a [Home] are led for now.
-type homeward struct {
-	own   []netip.AddrPort // this node's servers, where the slices do not tell
-	addrs []netip.Addr     // this node's addresses, by which its endpoints are told from others'
-	away  bool             // this node does not serve: others are to
+// nodeLocalState is the current routing of a node-local Service ([Home]).
+type nodeLocalState struct {
+	own   []netip.AddrPort // local servers; empty if the EndpointSlices list them
+	addrs []netip.Addr // this node's addresses, to recognize its endpoints
+	away  bool // this node does not serve, so clients go to other nodes
 }
 
-// protocolOf returns false for what is not balanced.
+// protocolOf returns false for protocols that eBPF does not balance.
 func protocolOf(p corev1.Protocol) (ebpf.Protocol, bool) {
 	switch p {
 	case corev1.ProtocolTCP:
@@ -43,13 +43,12 @@ func protocolOf(p corev1.Protocol) (ebpf.Protocol, bool) {
 	return 0, false
 }
 
-// plan returns the frontends of one port of a Service in one family.
+// plan returns the frontends of one Service port in one address family.
 //
-// From inside (sockets on this node) every address of the Service leads to the
-// backends of the whole cluster, also where externalTrafficPolicy is Local, as
-// kube-proxy does; internalTrafficPolicy counts for the cluster's own address, also
-// for who asks from outside, where the network has a route to it.
-func plan(name proxy.ServicePortName, info proxy.ServicePort, endpoints []proxy.Endpoint, at place) map[ebpf.Frontend]ebpf.Service {
+// For sockets on this node (inside), the external addresses use the backends of the whole cluster,
+// even if externalTrafficPolicy is Local. kube-proxy does the same. internalTrafficPolicy applies
+// to the cluster IP, also for external clients that have a route to it.
+func plan(name proxy.ServicePortName, info proxy.ServicePort, endpoints []proxy.Endpoint, at planContext) map[ebpf.Frontend]ebpf.Service {
 	protocol, ok := protocolOf(info.Protocol())
 	if !ok {
 		return nil
@@ -76,15 +75,15 @@ func plan(name proxy.ServicePortName, info proxy.ServicePort, endpoints []proxy.
 	}
 
 	own := to(inside)
-	// A Service that is Local here and lives elsewhere is not refused but
-	// silent, as kube-proxy has it: somebody else may answer.
+	// If the policy is Local and only other nodes have endpoints, drop packets instead of rejecting
+	// them, like kube-proxy: another node may answer.
 	own.Drop = info.InternalPolicyLocal() && len(inside) == 0 && anywhere
-	if at.home != nil {
-		own = at.home.lead(own, endpoints, at.ipv6)
+	if at.nodeLocal != nil {
+		own = at.nodeLocal.route(own, endpoints, at.ipv6)
 	}
 	add(addrOf(info.ClusterIP()), info.Port(), ebpf.Inside, own)
 	routed := own
-	routed.Plain = true // each Service has one, and few are asked from outside
+	routed.NoMaglev = true // every Service has a cluster IP, and few get external traffic on it
 	if protocol == ebpf.UDP {
 		routed.Draining = backendsOf(serving(endpoints), at.ipv6)
 	}
@@ -92,50 +91,50 @@ func plan(name proxy.ServicePortName, info proxy.ServicePort, endpoints []proxy.
 	if !info.ExternallyAccessible() {
 		return out
 	}
-	near := to(cluster)
-	far := near
+	fromInside := to(cluster)
+	fromOutside := fromInside
 	if info.ExternalPolicyLocal() {
-		far = to(local)
-		far.Drop = len(local) == 0 && anywhere
+		fromOutside = to(local)
+		fromOutside.Drop = len(local) == 0 && anywhere
 	}
 	if protocol == ebpf.UDP {
-		far.Draining = backendsOf(serving(endpoints), at.ipv6)
+		fromOutside.Draining = backendsOf(serving(endpoints), at.ipv6)
 	}
 	anyAddr := netip.IPv4Unspecified()
 	if at.ipv6 {
 		anyAddr = netip.IPv6Unspecified()
 	}
-	add(anyAddr, info.NodePort(), ebpf.Inside, near)
-	add(anyAddr, info.NodePort(), ebpf.Outside, far)
+	add(anyAddr, info.NodePort(), ebpf.Inside, fromInside)
+	add(anyAddr, info.NodePort(), ebpf.Outside, fromOutside)
 	for _, ip := range info.ExternalIPs() {
-		add(addrOf(ip), info.Port(), ebpf.Inside, near)
-		add(addrOf(ip), info.Port(), ebpf.Outside, far)
+		add(addrOf(ip), info.Port(), ebpf.Inside, fromInside)
+		add(addrOf(ip), info.Port(), ebpf.Outside, fromOutside)
 	}
 	sources := prefixesOf(info.LoadBalancerSourceRanges())
 	for _, ip := range info.LoadBalancerVIPs() {
 		if slices.Contains(at.without, addrOf(ip)) {
 			continue
 		}
-		guarded := far
-		guarded.Sources = sources
-		add(addrOf(ip), info.Port(), ebpf.Outside, guarded)
-		if len(sources) == 0 || at.allIn(sources) {
-			// Else who asks is seen by its packets only: they go out to the
-			// address and come back from outside, where the ranges are held.
-			add(addrOf(ip), info.Port(), ebpf.Inside, near)
+		restricted := fromOutside
+		restricted.Sources = sources
+		add(addrOf(ip), info.Port(), ebpf.Outside, restricted)
+		if len(sources) == 0 || at.allowsAllLocal(sources) {
+			// Otherwise the source address must be checked, and only packets have one. They leave
+			// the node and come back from outside, where the ranges apply.
+			add(addrOf(ip), info.Port(), ebpf.Inside, fromInside)
 		}
 	}
 	return out
 }
 
-// serving returns who keeps flows of datagrams, whatever a Service's policies say by
-// now, as under kube-proxy.
+// serving returns the endpoints that keep their UDP flows. As with kube-proxy, the Service's
+// current traffic policies do not matter.
 func serving(endpoints []proxy.Endpoint) []proxy.Endpoint {
 	return slices.DeleteFunc(slices.Clone(endpoints), func(e proxy.Endpoint) bool { return !e.IsServing() })
 }
 
-// addressesWithout returns the Service's load balancer addresses that lack the port. It
-// may be another program's there.
+// addressesWithout returns the Service's load balancer addresses that lack the port. Another
+// program may use the port there.
 func addressesWithout(s *corev1.Service, port corev1.ServicePort) []netip.Addr {
 	var out []netip.Addr
 	for _, i := range s.Status.LoadBalancer.Ingress {
@@ -147,16 +146,16 @@ func addressesWithout(s *corev1.Service, port corev1.ServicePort) []netip.Addr {
 	return out
 }
 
-// allIn reports whether source ranges let in whoever asks from this node.
-func (at place) allIn(sources []netip.Prefix) bool {
+// allowsAllLocal reports whether the source ranges allow every client on this node.
+func (at planContext) allowsAllLocal(sources []netip.Prefix) bool {
 	inside := slices.DeleteFunc(slices.Clone(at.inside), func(p netip.Prefix) bool { return p.Addr().Is6() != at.ipv6 })
 	return len(inside) > 0 && !slices.ContainsFunc(inside, func(p netip.Prefix) bool {
 		return !slices.ContainsFunc(sources, func(r netip.Prefix) bool { return r.Bits() <= p.Bits() && r.Contains(p.Addr()) })
 	})
 }
 
-// lead makes the Service's own address lead to this node, or away from it.
-func (h *homeward) lead(s ebpf.Service, endpoints []proxy.Endpoint, ipv6 bool) ebpf.Service {
+// route points the cluster IP at this node, or at other nodes if this node does not serve.
+func (h *nodeLocalState) route(s ebpf.Service, endpoints []proxy.Endpoint, ipv6 bool) ebpf.Service {
 	var here, there []ebpf.Backend
 	for _, own := range h.own {
 		if own.Addr().Is6() == ipv6 {
@@ -186,12 +185,12 @@ func (h *homeward) lead(s ebpf.Service, endpoints []proxy.Endpoint, ipv6 bool) e
 	return s
 }
 
-func (h *homeward) isOwn(e proxy.Endpoint) bool {
+func (h *nodeLocalState) isOwn(e proxy.Endpoint) bool {
 	addr, err := netip.ParseAddr(e.IP())
 	return err == nil && slices.Contains(h.addrs, addr)
 }
 
-// backendsOf leaves out what is not an address of the family.
+// backendsOf converts endpoints to backends. It skips those of the other address family.
 func backendsOf(endpoints []proxy.Endpoint, ipv6 bool) []ebpf.Backend {
 	var out []ebpf.Backend
 	for _, e := range endpoints {

@@ -74,11 +74,11 @@ func slice(protocol corev1.Protocol, pods ...string) *discoveryv1.EndpointSlice 
 func text(fronts map[ebpf.Frontend]ebpf.Service) string {
 	var lines []string
 	for f, s := range fronts {
-		line := fmt.Sprintf("%s: %s", f, leads(s))
+		line := fmt.Sprintf("%s: %s", f, backendText(s))
 		other := f
 		other.Side = ebpf.Inside + ebpf.Outside - f.Side
-		if twin, is := fronts[other]; is && (s.Plain || twin.Plain) && leads(s) == leads(twin) {
-			line = fmt.Sprintf("%s %s: %s", f.Protocol, f.Addr, leads(s))
+		if twin, is := fronts[other]; is && (s.NoMaglev || twin.NoMaglev) && backendText(s) == backendText(twin) {
+			line = fmt.Sprintf("%s %s: %s", f.Protocol, f.Addr, backendText(s))
 		}
 		lines = append(lines, line)
 	}
@@ -86,7 +86,7 @@ func text(fronts map[ebpf.Frontend]ebpf.Service) string {
 	return strings.Join(slices.Compact(lines), "\n")
 }
 
-func leads(s ebpf.Service) string {
+func backendText(s ebpf.Service) string {
 	var to []string
 	for _, b := range sorted(s.Backends) {
 		at := fmt.Sprint(b.Addr.Addr().As4()[3])
@@ -123,7 +123,7 @@ func TestPlan(t *testing.T) {
 		name string
 		edit func(*corev1.ServiceSpec)
 		pods []string
-		home *Home
+		nodeLocal *Home
 		away bool
 		want string
 	}{
@@ -173,9 +173,9 @@ func TestPlan(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p, _ := running(t, func(cfg *Config) {
-				if c.home != nil {
-					c.home.Service = webName()
-					cfg.Homes = []Home{*c.home}
+				if c.nodeLocal != nil {
+					c.nodeLocal.Service = webName()
+					cfg.Homes = []Home{*c.nodeLocal}
 				}
 			})
 			p.OnTopologyChange(map[string]string{corev1.LabelTopologyZone: "a"})
@@ -207,14 +207,14 @@ func TestLoadBalancer(t *testing.T) {
 	step(t, p)
 	want := "TCP 0.0.0.0:30080 from inside: 1\nTCP 0.0.0.0:30080 from outside: 1\n" +
 		"TCP 10.43.0.9:80: 1\nTCP 198.51.100.1:80 from outside: 1, from [192.0.2.0/24]"
-	if got := text(k.holds); got != want {
+	if got := text(k.frontends); got != want {
 		t.Errorf("with ranges\n%s\nwant\n%s", got, want)
 	}
 	open := svc.DeepCopy()
 	open.Spec.LoadBalancerSourceRanges = nil
 	p.OnServiceUpdate(svc, open)
 	step(t, p)
-	if got := text(k.holds); !strings.Contains(got, "198.51.100.1:80 from inside: 1") {
+	if got := text(k.frontends); !strings.Contains(got, "198.51.100.1:80 from inside: 1") {
 		t.Errorf("without ranges\n%s", got)
 	}
 	// Ranges that let in all who ask from this node do not keep them away.
@@ -224,7 +224,7 @@ func TestLoadBalancer(t *testing.T) {
 		some.Spec.LoadBalancerSourceRanges = strings.Fields(ranges)
 		p.OnServiceAdd(some)
 		step(t, p)
-		if got := text(k.holds); strings.Contains(got, "198.51.100.1:80 from inside") != want {
+		if got := text(k.frontends); strings.Contains(got, "198.51.100.1:80 from inside") != want {
 			t.Errorf("with ranges %s\n%s", ranges, got)
 		}
 	}
@@ -239,14 +239,14 @@ func TestLoadBalancer(t *testing.T) {
 	}
 	p.OnServiceUpdate(open, some)
 	step(t, p)
-	if got := text(k.holds); !strings.Contains(got, "100.1:80") || !strings.Contains(got, "100.2:80") || strings.Contains(got, "100.3") || strings.Contains(got, "100.4") || strings.Contains(got, "100.5") {
+	if got := text(k.frontends); !strings.Contains(got, "100.1:80") || !strings.Contains(got, "100.2:80") || strings.Contains(got, "100.3") || strings.Contains(got, "100.4") || strings.Contains(got, "100.5") {
 		t.Errorf("not all have the port\n%s", got)
 	}
 	all := some.DeepCopy()
 	all.Status.LoadBalancer.Ingress[3].Ports = nil
 	p.OnServiceUpdate(some, all)
 	step(t, p)
-	if got := text(k.holds); !strings.Contains(got, all.Status.LoadBalancer.Ingress[3].IP+":80") {
+	if got := text(k.frontends); !strings.Contains(got, all.Status.LoadBalancer.Ingress[3].IP+":80") {
 		t.Errorf("one more has the port\n%s", got)
 	}
 	p.OnServiceUpdate(all, open)
@@ -255,18 +255,18 @@ func TestLoadBalancer(t *testing.T) {
 	name.Spec.Type, name.Spec.ExternalName, name.Spec.ClusterIP, name.Spec.ClusterIPs = corev1.ServiceTypeExternalName, "example.com", "", nil
 	p.OnServiceUpdate(open, name)
 	step(t, p)
-	if got := text(k.holds); got != "" {
+	if got := text(k.frontends); got != "" {
 		t.Errorf("as an ExternalName\n%s", got)
 	}
 	p.OnServiceUpdate(name, web(nil))
 	step(t, p)
-	if got := text(k.holds); got != "TCP 10.43.0.9:80: 1" {
+	if got := text(k.frontends); got != "TCP 10.43.0.9:80: 1" {
 		t.Errorf("as a cluster address\n%s", got)
 	}
 	p.OnServiceDelete(web(nil))
 	step(t, p)
-	if len(k.holds) != 0 || len(p.table.claims) != 0 || len(p.table.plans) != 0 || len(p.known) != 0 {
-		t.Errorf("left: %v %v", k.holds, p.table)
+	if len(k.frontends) != 0 || len(p.table.owners) != 0 || len(p.table.plans) != 0 || len(p.known) != 0 {
+		t.Errorf("left: %v %v", k.frontends, p.table)
 	}
 }
 

@@ -24,16 +24,16 @@ import (
 )
 
 const (
-	retry       = time.Second      // the pause after something could not be applied
-	expireEvery = 30 * time.Second // how often connections from outside that are over are forgotten
+	retry       = time.Second // delay after a failed sync
+	expireEvery = 30 * time.Second // interval at which finished external connections are deleted
 )
 
-// kernel is the part of [ebpf.Balancer] that is used.
+// kernel is the part of [ebpf.Balancer] that the proxier uses.
 type kernel interface {
 	Apply(set map[ebpf.Frontend]ebpf.Service, gone []ebpf.Frontend) error
 	Resync(want map[ebpf.Frontend]ebpf.Service) error
 	Disconnect(ctx context.Context, gone []ebpf.Target) (int, error)
-	Led() ([]ebpf.Target, error)
+	ConnectedUDPBackends() ([]ebpf.Target, error)
 	Expire() (int, error)
 	hostKernel
 }
@@ -45,27 +45,27 @@ type Proxier struct {
 	kick    chan struct{}
 	stepped chan struct{}
 
-	mu       sync.Mutex // guards the rest
+	mu       sync.Mutex // guards the fields below
 	families []*family
 	objects  map[types.NamespacedName]*corev1.Service
 	dirty    sets.Set[types.NamespacedName]
-	all      bool // everything is to be planned anew
-	homes    map[types.NamespacedName]*homeward
+	all      bool // all Services must be planned again
+	nodeLocals    map[types.NamespacedName]*nodeLocalState
 	labels   map[string]string
-	inside   []netip.Prefix // where sockets on this node send from
+	inside   []netip.Prefix // source networks of local sockets
 	table    *table
 	known    map[types.NamespacedName]endpoints
-	broken   []ebpf.Target // whose sockets are to be destroyed
-	// The kernel holds what was served before until both kinds are complete.
-	servicesIn, slicesIn bool
+	toDisconnect   []ebpf.Target // backends whose sockets must be destroyed
+	// The kernel keeps its previous state until both informers have synced.
+	servicesSynced, slicesSynced bool
 	running              bool
-	err                  error // of the last time
+	err                  error // result of the last sync
 
-	started chan struct{} // closed when the kernel holds all Services
-	ready   chan struct{} // closed when it serves them on the host's devices, too
+	started chan struct{} // closed when all Services are in the kernel
+	ready   chan struct{} // closed when the programs are also attached to the host's interfaces
 }
 
-// family is what upstream's trackers hold of one address family.
+// family holds upstream's trackers for one address family.
 type family struct {
 	ipv6     bool
 	services *proxy.ServiceChangeTracker
@@ -87,7 +87,7 @@ func newProxier(cfg Config, k kernel) (*Proxier, error) {
 	p := &Proxier{
 		cfg: cfg, kernel: k, kick: make(chan struct{}, 1), stepped: make(chan struct{}, 1), inside: slices.Clone(cfg.Pods),
 		objects: map[types.NamespacedName]*corev1.Service{}, dirty: sets.New[types.NamespacedName](), all: true,
-		homes: map[types.NamespacedName]*homeward{}, table: newTable(),
+		nodeLocals: map[types.NamespacedName]*nodeLocalState{}, table: newTable(),
 		known:   map[types.NamespacedName]endpoints{},
 		started: make(chan struct{}), ready: make(chan struct{}),
 	}
@@ -95,7 +95,7 @@ func newProxier(cfg Config, k kernel) (*Proxier, error) {
 		p.inside = append(p.inside, netip.PrefixFrom(ip, ip.BitLen()))
 	}
 	for _, h := range cfg.Homes {
-		p.homes[h.Service] = &homeward{own: h.Own, addrs: cfg.NodeIPs, away: !h.Serving}
+		p.nodeLocals[h.Service] = &nodeLocalState{own: h.Own, addrs: cfg.NodeIPs, away: !h.Serving}
 	}
 	for _, f := range []corev1.IPFamily{corev1.IPv4Protocol, corev1.IPv6Protocol} {
 		p.families = append(p.families, &family{
@@ -111,8 +111,7 @@ func newProxier(cfg Config, k kernel) (*Proxier, error) {
 	return p, nil
 }
 
-// Run applies changes until ctx ends, and then returns nil. What the kernel holds
-// stays.
+// Run applies changes until ctx ends, and then returns nil. The kernel keeps its state.
 func (p *Proxier) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error {
@@ -148,17 +147,17 @@ func (p *Proxier) loop(ctx context.Context) error {
 		}
 		select {
 		case p.stepped <- struct{}{}:
-		default: // one is waiting already
+		default: // a signal is already pending
 		}
 	}
 }
 
-// endConnections destroys, after each step, what is to be. It may have to look
-// through many sockets, and no change of a Service waits for that.
+// endConnections destroys stale sockets after each step. It has a separate goroutine because it may
+// scan many sockets, and Service updates must not wait for that.
 func (p *Proxier) endConnections(ctx context.Context) error {
 	select {
 	case <-p.started:
-		p.findLost()
+		p.findStaleSockets()
 	case <-ctx.Done():
 		return nil
 	}
@@ -172,7 +171,7 @@ func (p *Proxier) endConnections(ctx context.Context) error {
 	}
 }
 
-// expireConnections makes room for new connections from outside.
+// expireConnections periodically deletes finished external connections from the kernel.
 func (p *Proxier) expireConnections(ctx context.Context) error {
 	tick := time.NewTicker(expireEvery)
 	defer tick.Stop()
@@ -185,13 +184,13 @@ func (p *Proxier) expireConnections(ctx context.Context) error {
 		}
 		_, err := p.kernel.Expire()
 		if err != nil && !failed {
-			p.cfg.Log.Warn("cannot forget finished connections from outside; they may displace idle ones", "err", err)
+			p.cfg.Log.Warn("cannot delete finished external connections; they may evict idle ones", "err", err)
 		}
 		failed = err != nil
 	}
 }
 
-// step applies what has changed, once everything is known.
+// step applies pending changes. It does nothing until both informers have synced.
 func (p *Proxier) step() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -201,43 +200,43 @@ func (p *Proxier) step() error {
 	return p.syncLocked()
 }
 
-// start applies everything for the first time, when both kinds are complete.
+// start records that one informer has synced. After the second, it runs the first sync.
 func (p *Proxier) start(mark *bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	*mark = true
-	if p.running || !p.servicesIn || !p.slicesIn {
+	if p.running || !p.servicesSynced || !p.slicesSynced {
 		return
 	}
 	p.running = true
-	_ = p.syncLocked() // told, and tried again by the loop
+	_ = p.syncLocked() // logged there, and retried by the loop
 	close(p.started)
 	p.wake()
 }
 
 func (p *Proxier) syncLocked() error {
 	first := p.all && len(p.table.plans) == 0
-	p.takeInLocked()
+	p.collectChangesLocked()
 	c := newChange()
 	var over []ebpf.Target
 	for name := range p.dirty {
 		p.table.put(name, p.planLocked(name), c)
-		over = append(over, p.lookLocked(name)...)
+		over = append(over, p.updateEndpointsLocked(name)...)
 	}
-	p.broken = append(p.broken, stillServed(over, p.known)...)
+	p.toDisconnect = append(p.toDisconnect, notInUse(over, p.known)...)
 	err := p.apply(first || p.err != nil, c)
 	switch {
 	case err != nil && (p.err == nil || p.err.Error() != err.Error()):
-		p.cfg.Log.Error("Services are not all served as they should be, trying again", "err", err)
+		p.cfg.Log.Error("cannot apply all Services, retrying", "err", err)
 	case err == nil && p.err != nil:
-		p.cfg.Log.Info("Services are served as they should be again")
+		p.cfg.Log.Info("all Services are applied again")
 	}
 	p.dirty, p.all, p.err = sets.New[types.NamespacedName](), false, err
-	p.answerHealthLocked()
+	p.syncHealthChecksLocked()
 	return err
 }
 
-// apply tells the kernel the change, or after a failure everything.
+// apply writes the change to the kernel, or all frontends if everything is true.
 func (p *Proxier) apply(everything bool, c change) error {
 	if everything {
 		return p.kernel.Resync(p.table.all())
@@ -248,8 +247,8 @@ func (p *Proxier) apply(everything bool, c change) error {
 	return p.kernel.Apply(c.set, slices.Collect(maps.Keys(c.gone)))
 }
 
-// takeInLocked takes from the trackers what changed, and marks it.
-func (p *Proxier) takeInLocked() {
+// collectChangesLocked reads upstream's trackers and marks the changed Services as dirty.
+func (p *Proxier) collectChangesLocked() {
 	for _, f := range p.families {
 		p.dirty = p.dirty.Union(f.ports.Update(f.services).UpdatedServices)
 		p.dirty = p.dirty.Union(f.ends.Update(f.slices).UpdatedServices)
@@ -272,8 +271,8 @@ func (p *Proxier) planLocked(name types.NamespacedName) servicePlan {
 		key := proxy.ServicePortName{NamespacedName: name, Port: port.Name, Protocol: port.Protocol}
 		for _, f := range p.families {
 			if info := f.ports[key]; info != nil {
-				at := place{
-					node: p.cfg.NodeName, labels: p.labels, ipv6: f.ipv6, inside: p.inside, home: p.homes[name],
+				at := planContext{
+					node: p.cfg.NodeName, labels: p.labels, ipv6: f.ipv6, inside: p.inside, nodeLocal: p.nodeLocals[name],
 					without: addressesWithout(svc, port),
 				}
 				maps.Copy(out.frontends, plan(key, info, f.ends[key], at))
@@ -283,9 +282,8 @@ func (p *Proxier) planLocked(name types.NamespacedName) servicePlan {
 	return out
 }
 
-// lookLocked notes how the Service's endpoints are, and returns those that have
-// ended.
-func (p *Proxier) lookLocked(name types.NamespacedName) []ebpf.Target {
+// updateEndpointsLocked records the state of the Service's endpoints and returns those that ended.
+func (p *Proxier) updateEndpointsLocked(name types.NamespacedName) []ebpf.Target {
 	now := endpoints{}
 	for _, port := range p.portsLocked(name) {
 		protocol, ok := protocolOf(port.Protocol)
@@ -317,69 +315,69 @@ func (p *Proxier) portsLocked(name types.NamespacedName) []proxy.ServicePortName
 	return out
 }
 
-// Disconnect destroys the sockets that Services led to the targets, or of them
-// those that are opening, once what is known by now has been applied: who tries
-// again at once is led elsewhere. It does not block.
+// Disconnect destroys the sockets that Services connected to the targets (see [ebpf.Target]).
+// Pending changes are applied first, so a client that retries at once gets another backend. It does
+// not block.
 func (p *Proxier) Disconnect(targets []ebpf.Target) {
 	p.mu.Lock()
-	p.broken = append(p.broken, targets...)
+	p.toDisconnect = append(p.toDisconnect, targets...)
 	p.mu.Unlock()
 	p.wake()
 }
 
-// findLost looks for datagram sockets whose backends went while no daemon ran.
-func (p *Proxier) findLost() {
-	led, err := p.kernel.Led()
+// findStaleSockets finds UDP sockets whose backends were removed while no daemon ran.
+func (p *Proxier) findStaleSockets() {
+	udpBackends, err := p.kernel.ConnectedUDPBackends()
 	if err != nil {
-		p.cfg.Log.Warn("cannot list datagram sockets; some may still send to backends that are gone", "err", err)
+		p.cfg.Log.Warn("cannot list UDP sockets; some may still send to removed backends", "err", err)
 	}
 	p.mu.Lock()
-	p.broken = append(p.broken, stillServed(led, p.known)...)
+	p.toDisconnect = append(p.toDisconnect, notInUse(udpBackends, p.known)...)
 	p.mu.Unlock()
 	p.wake()
 }
 
-// disconnect tells the kernel's side also when nothing is broken: datagram sockets
-// may be waiting for their Service to have a backend again.
+// disconnect calls the balancer even without targets: UDP sockets may be waiting for their Service
+// to get a backend again.
 func (p *Proxier) disconnect(ctx context.Context) {
 	p.mu.Lock()
-	targets := p.broken
-	p.broken = nil
+	targets := p.toDisconnect
+	p.toDisconnect = nil
 	p.mu.Unlock()
 	n, err := p.kernel.Disconnect(ctx, targets)
 	if err != nil && ctx.Err() == nil {
-		p.cfg.Log.Warn("connections to backends that are gone or silent may linger", "err", err)
+		p.cfg.Log.Warn("cannot close all connections to removed or unreachable backends", "err", err)
 	}
 	if n > 0 {
-		p.cfg.Log.Info("connections to backends that are gone or silent were ended", "connections", n, "backends", len(targets))
+		p.cfg.Log.Info("closed connections to removed or unreachable backends", "connections", n, "backends", len(targets))
 	}
 }
 
-// SetServing says whether this daemon serves the home itself. It returns once the
-// kernel leads accordingly, or with the reason why it does not.
-func (p *Proxier) SetServing(home types.NamespacedName, serving bool) error {
+// SetServing sets whether this daemon serves a node-local Service. It returns after the kernel has
+// been updated.
+func (p *Proxier) SetServing(nodeLocal types.NamespacedName, serving bool) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h := p.homes[home]
+	h := p.nodeLocals[nodeLocal]
 	if h == nil {
-		return fmt.Errorf("balance: %s is no home", home)
+		return fmt.Errorf("balance: %s is not a node-local Service", nodeLocal)
 	}
 	if h.away == !serving {
 		return nil
 	}
 	h.away = !serving
-	p.dirty.Insert(home)
+	p.dirty.Insert(nodeLocal)
 	if !p.running {
 		return nil
 	}
 	err := p.syncLocked()
 	if err != nil {
-		p.wake() // for the loop to try again
+		p.wake() // the loop retries
 	}
 	return err
 }
 
-// HandOver leads the clients of all homes to other nodes.
+// HandOver sends the clients of all node-local Services to other nodes.
 func (p *Proxier) HandOver() error {
 	var errs []error
 	for _, h := range p.cfg.Homes {
@@ -391,13 +389,13 @@ func (p *Proxier) HandOver() error {
 // Sync is part of proxy.Provider.
 func (p *Proxier) Sync() { p.wake() }
 
-// SyncLoop is part of proxy.Provider. The work is [Proxier.Run]'s.
+// SyncLoop is part of proxy.Provider. It does nothing; [Proxier.Run] does the work.
 func (p *Proxier) SyncLoop() {}
 
 func (p *Proxier) wake() {
 	select {
 	case p.kick <- struct{}{}:
-	default: // it will see this change too
+	default: // the pending sync will see this change too
 	}
 }
 
@@ -417,7 +415,7 @@ func (p *Proxier) OnServiceUpdate(before, after *corev1.Service) {
 	} else {
 		name := types.NamespacedName{Namespace: after.Namespace, Name: after.Name}
 		p.objects[name] = after
-		// Its age, and which ports it has at addresses, the trackers do not look at.
+		// Upstream's trackers ignore the creation time and the ports in the load balancer status.
 		if before != nil && (before.UID != after.UID || !apiequality.Semantic.DeepEqual(before.Status, after.Status)) {
 			p.dirty.Insert(name)
 		}
@@ -430,7 +428,7 @@ func (p *Proxier) OnServiceUpdate(before, after *corev1.Service) {
 }
 
 // OnServiceSynced is part of proxy.Provider.
-func (p *Proxier) OnServiceSynced() { p.start(&p.servicesIn) }
+func (p *Proxier) OnServiceSynced() { p.start(&p.servicesSynced) }
 
 // OnEndpointSliceAdd is part of proxy.Provider.
 func (p *Proxier) OnEndpointSliceAdd(s *discoveryv1.EndpointSlice) { p.takeSlice(s, false) }
@@ -442,7 +440,7 @@ func (p *Proxier) OnEndpointSliceUpdate(_, s *discoveryv1.EndpointSlice) { p.tak
 func (p *Proxier) OnEndpointSliceDelete(s *discoveryv1.EndpointSlice) { p.takeSlice(s, true) }
 
 // OnEndpointSlicesSynced is part of proxy.Provider.
-func (p *Proxier) OnEndpointSlicesSynced() { p.start(&p.slicesIn) }
+func (p *Proxier) OnEndpointSlicesSynced() { p.start(&p.slicesSynced) }
 
 func (p *Proxier) takeSlice(s *discoveryv1.EndpointSlice, gone bool) {
 	changed := false
@@ -462,19 +460,19 @@ func (p *Proxier) OnTopologyChange(labels map[string]string) {
 	p.wake()
 }
 
-// OnServiceCIDRsChanged is part of proxy.Provider. Addresses that no Service has
-// are nothing here.
+// OnServiceCIDRsChanged is part of proxy.Provider. It does nothing, because unassigned Service
+// addresses get no special treatment.
 func (p *Proxier) OnServiceCIDRsChanged([]string) {}
 
-// Health is what the Services' health check ports answer for this node.
+// Health returns this node's health for the health check ports of Services.
 func (p *Proxier) Health() healthcheck.ProxyHealth {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return healthcheck.ProxyHealth{Healthy: p.running && p.err == nil}
 }
 
-// answerHealthLocked keeps the health check ports of Services.
-func (p *Proxier) answerHealthLocked() {
+// syncHealthChecksLocked updates the health check ports of Services.
+func (p *Proxier) syncHealthChecksLocked() {
 	for _, f := range p.families {
 		ports := f.ports.HealthCheckNodePorts()
 		err := f.health.SyncServices(ports)
@@ -482,7 +480,7 @@ func (p *Proxier) answerHealthLocked() {
 			err = errors.Join(err, f.health.SyncEndpoints(f.ends.LocalReadyEndpoints()))
 		}
 		if err != nil {
-			p.cfg.Log.Warn("health check ports of Services are not all served", "err", err)
+			p.cfg.Log.Warn("cannot serve all health check ports of Services", "err", err)
 		}
 	}
 }

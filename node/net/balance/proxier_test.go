@@ -24,44 +24,44 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// ledger is a kernel that keeps what it is told. The real one is tried in
+// fakeKernel is a kernel that keeps what it is told. The real one is tried in
 // package ebpf, and with this package by the end-to-end tests.
-type ledger struct {
+type fakeKernel struct {
 	mu      sync.Mutex
-	holds   map[ebpf.Frontend]ebpf.Service
+	frontends   map[ebpf.Frontend]ebpf.Service
 	applied int
 	gone    []ebpf.Target
 	asked   int // how often it was told what is gone
-	led     []ebpf.Target
+	udpBackends     []ebpf.Target
 	fail    error
 	devices chan []string
 }
 
-func (l *ledger) Apply(set map[ebpf.Frontend]ebpf.Service, gone []ebpf.Frontend) error {
+func (l *fakeKernel) Apply(set map[ebpf.Frontend]ebpf.Service, gone []ebpf.Frontend) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.fail != nil {
 		return l.fail
 	}
 	l.applied += len(set) + len(gone)
-	maps.Copy(l.holds, set)
+	maps.Copy(l.frontends, set)
 	for _, f := range gone {
-		delete(l.holds, f)
+		delete(l.frontends, f)
 	}
 	return nil
 }
 
-func (l *ledger) Resync(want map[ebpf.Frontend]ebpf.Service) error {
+func (l *fakeKernel) Resync(want map[ebpf.Frontend]ebpf.Service) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.fail != nil {
 		return l.fail
 	}
-	l.holds = maps.Clone(want)
+	l.frontends = maps.Clone(want)
 	return nil
 }
 
-func (l *ledger) Disconnect(_ context.Context, gone []ebpf.Target) (int, error) {
+func (l *fakeKernel) Disconnect(_ context.Context, gone []ebpf.Target) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.gone = append(l.gone, gone...)
@@ -69,13 +69,13 @@ func (l *ledger) Disconnect(_ context.Context, gone []ebpf.Target) (int, error) 
 	return len(gone), nil
 }
 
-func (l *ledger) Led() ([]ebpf.Target, error) { return l.led, nil }
+func (l *fakeKernel) ConnectedUDPBackends() ([]ebpf.Target, error) { return l.udpBackends, nil }
 
-func (l *ledger) Expire() (int, error) { return 0, nil }
+func (l *fakeKernel) Expire() (int, error) { return 0, nil }
 
-func (l *ledger) SetAddresses([]netip.Addr) error { return nil }
+func (l *fakeKernel) SetAddresses([]netip.Addr) error { return nil }
 
-func (l *ledger) SetDevices(uplinks, _ []string) error {
+func (l *fakeKernel) SetDevices(uplinks, _ []string) error {
 	select {
 	case l.devices <- uplinks:
 	default:
@@ -84,7 +84,7 @@ func (l *ledger) SetDevices(uplinks, _ []string) error {
 }
 
 // running is a proxier that has been told that there is nothing yet.
-func running(t *testing.T, edit func(*Config)) (*Proxier, *ledger) {
+func running(t *testing.T, edit func(*Config)) (*Proxier, *fakeKernel) {
 	t.Helper()
 	cfg := Config{
 		NodeName: "n1", NodeIPs: []netip.Addr{netip.MustParseAddr("10.0.1.1")},
@@ -93,7 +93,7 @@ func running(t *testing.T, edit func(*Config)) (*Proxier, *ledger) {
 	if edit != nil {
 		edit(&cfg)
 	}
-	k := &ledger{holds: map[ebpf.Frontend]ebpf.Service{}, devices: make(chan []string, 1)}
+	k := &fakeKernel{frontends: map[ebpf.Frontend]ebpf.Service{}, devices: make(chan []string, 1)}
 	p, err := newProxier(cfg, k)
 	if err != nil {
 		t.Fatal(err)
@@ -112,7 +112,7 @@ func step(t *testing.T, p *Proxier) {
 
 // What was served before stays until all is known again.
 func TestStart(t *testing.T) {
-	k := &ledger{holds: map[ebpf.Frontend]ebpf.Service{{Protocol: ebpf.TCP}: {}}}
+	k := &fakeKernel{frontends: map[ebpf.Frontend]ebpf.Service{{Protocol: ebpf.TCP}: {}}}
 	p, err := newProxier(Config{
 		NodeName: "n1", NodeIPs: []netip.Addr{netip.MustParseAddr("10.0.1.1")},
 		Recorder: events.NewFakeRecorder(1), Log: slog.New(slog.DiscardHandler),
@@ -123,18 +123,18 @@ func TestStart(t *testing.T) {
 	p.OnServiceAdd(web(nil))
 	p.OnServiceSynced()
 	step(t, p)
-	if len(k.holds) != 1 || k.applied != 0 || p.Health().Healthy {
-		t.Errorf("served before the endpoints were known: %v", k.holds)
+	if len(k.frontends) != 1 || k.applied != 0 || p.Health().Healthy {
+		t.Errorf("served before the endpoints were known: %v", k.frontends)
 	}
 	p.OnEndpointSliceAdd(slice(corev1.ProtocolTCP, "n1"))
 	p.OnEndpointSlicesSynced()
-	if got := text(k.holds); got != "TCP 10.43.0.9:80: 1*" || !p.Health().Healthy {
+	if got := text(k.frontends); got != "TCP 10.43.0.9:80: 1*" || !p.Health().Healthy {
 		t.Errorf("served at the start:\n%s", got)
 	}
 }
 
 // Who cannot be led elsewhere at once is so as soon as that works.
-func TestSetServingIsTriedAgain(t *testing.T) {
+func TestSetServingIsRetried(t *testing.T) {
 	p, k := running(t, func(c *Config) { c.Homes = []Home{{Service: webName(), Serving: true}} })
 	p.OnServiceAdd(web(nil))
 	p.OnEndpointSliceAdd(slice(corev1.ProtocolTCP, "n1", "n2"))
@@ -151,7 +151,7 @@ func TestSetServingIsTriedAgain(t *testing.T) {
 	default:
 		t.Error("not tried again")
 	}
-	if got := text(k.holds); got != "TCP 10.43.0.9:80: 2" {
+	if got := text(k.frontends); got != "TCP 10.43.0.9:80: 2" {
 		t.Errorf("it leads to\n%s", got)
 	}
 }
@@ -182,13 +182,13 @@ func TestChangesAreSmall(t *testing.T) {
 		t.Error("a failure went unnoticed")
 	}
 	k.fail = nil
-	if err := p.step(); err != nil || len(k.holds) != 102 || !strings.Contains(text(k.holds), "10.43.0.9:80: 1*") {
-		t.Errorf("after the failure: %v\n%s", err, text(k.holds))
+	if err := p.step(); err != nil || len(k.frontends) != 102 || !strings.Contains(text(k.frontends), "10.43.0.9:80: 1*") {
+		t.Errorf("after the failure: %v\n%s", err, text(k.frontends))
 	}
 }
 
 // Two Services with one address: the older serves, the other after it.
-func TestTwoClaims(t *testing.T) {
+func TestOldestServiceGetsASharedAddress(t *testing.T) {
 	p, k := running(t, nil)
 	at := func(name string, uid types.UID, age time.Duration) *corev1.Service {
 		s := web(func(s *corev1.ServiceSpec) { s.Ports[0].Name = name })
@@ -196,8 +196,8 @@ func TestTwoClaims(t *testing.T) {
 		s.CreationTimestamp = metav1.NewTime(time.Unix(1e9, 0).Add(-age))
 		return s
 	}
-	holder := func() string {
-		for _, s := range k.holds {
+	owner := func() string {
+		for _, s := range k.frontends {
 			return s.Name
 		}
 		return ""
@@ -207,25 +207,25 @@ func TestTwoClaims(t *testing.T) {
 	step(t, p)
 	p.OnServiceAdd(older)
 	step(t, p)
-	if got := holder(); got != "shop/older:older" {
+	if got := owner(); got != "shop/older:older" {
 		t.Errorf("%s has the address", got)
 	}
 	p.OnServiceDelete(older)
 	step(t, p)
-	if got := holder(); got != "shop/younger:younger" {
+	if got := owner(); got != "shop/younger:younger" {
 		t.Errorf("%s has the address after the older went", got)
 	}
 	// The name is taken again by a younger one.
 	p.OnServiceAdd(at("older", "o2", 0))
 	step(t, p)
-	if got := holder(); got != "shop/younger:younger" {
+	if got := owner(); got != "shop/younger:younger" {
 		t.Errorf("%s has the address after the name was taken again", got)
 	}
 	p.OnServiceDelete(younger)
 	p.OnServiceDelete(at("older", "o2", 0))
 	step(t, p)
-	if len(k.holds) != 0 || len(p.table.claims) != 0 {
-		t.Errorf("left: %v", k.holds)
+	if len(k.frontends) != 0 || len(p.table.owners) != 0 {
+		t.Errorf("left: %v", k.frontends)
 	}
 }
 
@@ -273,12 +273,12 @@ func TestLostDatagramSockets(t *testing.T) {
 	p.OnEndpointSliceAdd(slice(corev1.ProtocolUDP, "n1"))
 	step(t, p)
 	for _, to := range []string{"10.42.0.1:8080", "10.42.0.77:8080"} {
-		k.led = append(k.led, ebpf.Target{Addr: netip.MustParseAddrPort(to), Protocol: ebpf.UDP})
+		k.udpBackends = append(k.udpBackends, ebpf.Target{Addr: netip.MustParseAddrPort(to), Protocol: ebpf.UDP})
 	}
-	p.findLost()
+	p.findStaleSockets()
 	p.disconnect(t.Context())
-	if !slices.Equal(k.gone, k.led[1:]) {
-		t.Errorf("ended %v, want %v", k.gone, k.led[1:])
+	if !slices.Equal(k.gone, k.udpBackends[1:]) {
+		t.Errorf("ended %v, want %v", k.gone, k.udpBackends[1:])
 	}
 	p.disconnect(t.Context())
 	if k.asked != 2 {
@@ -319,7 +319,7 @@ func TestHealthCheckPort(t *testing.T) {
 	step(t, p)
 }
 
-func TestRunLooksAtTheHost(t *testing.T) {
+func TestRunSyncsTheHost(t *testing.T) {
 	p, k := running(t, nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error, 1)

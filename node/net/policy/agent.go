@@ -227,7 +227,7 @@ func (a *Agent) step(ctx context.Context, lister networkinglisters.NetworkPolicy
 	}
 	a.release(func(q question) bool {
 		device, is := deviceOf(q.pod.Interface)
-		return is && a.filter.Holds(device)
+		return is && a.filter.Enforced(device)
 	})
 	return err
 }

@@ -31,7 +31,7 @@ func passes(p ebpf.Policies, rules uint32, peer netip.Addr, protocol ebpf.Protoc
 			break
 		}
 	}
-	ports, is := p.Allowed[ebpf.Passage{Rules: rules, Peers: number}]
+	ports, is := p.Allowed[ebpf.RulePeers{Rules: rules, Peers: number}]
 	if !is || ports == ebpf.Everything {
 		return is
 	}

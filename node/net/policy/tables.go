@@ -59,7 +59,7 @@ func newTables(n *numbers) *tables {
 	return &tables{
 		numbers: n, kinds: map[*kind]bool{}, stated: map[uint32]bool{}, everyone: column{}, byKind: map[*kind]column{},
 		byBlock: map[netip.Prefix][]block{}, edges: map[netip.Prefix]bool{}, known: map[area]uint32{}, allowed: map[uint32]bool{},
-		out: ebpf.Policies{Peers: map[netip.Prefix]uint32{}, Allowed: map[ebpf.Passage]uint32{}, Ports: map[uint32][]ebpf.PortRange{}, Pods: map[int]ebpf.Pod{}},
+		out: ebpf.Policies{Peers: map[netip.Prefix]uint32{}, Allowed: map[ebpf.RulePeers]uint32{}, Ports: map[uint32][]ebpf.PortRange{}, Pods: map[int]ebpf.Pod{}},
 	}
 }
 
@@ -356,7 +356,7 @@ func (t *tables) allow(number uint32, c column) {
 			ports = t.ports.of(fmt.Sprint(ranges))
 			t.out.Ports[ports] = ranges
 		}
-		t.out.Allowed[ebpf.Passage{Rules: rules, Peers: number}] = ports
+		t.out.Allowed[ebpf.RulePeers{Rules: rules, Peers: number}] = ports
 	}
 }
 

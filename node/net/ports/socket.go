@@ -12,7 +12,7 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// reservation is the sockets that hold one port, one for each address.
+// reservation is the sockets bound to one port, one for each address.
 type reservation []int
 
 // reserve binds the port on all addresses, or on none.
@@ -20,8 +20,8 @@ func reserve(addrs []netip.Addr, p loadbalancer.Port) (reservation, error) {
 	return bindAll(addrs, p, false)
 }
 
-// probe returns an error if another program has the port. A TCP server that starts at
-// this very moment gets it all the same, since servers set SO_REUSEADDR.
+// probe returns an error if another program uses the port. A TCP server that starts during the
+// probe can still bind it, because servers set SO_REUSEADDR.
 func probe(addrs []netip.Addr, p loadbalancer.Port) error {
 	r, err := bindAll(addrs, p, p.Protocol == corev1.ProtocolTCP)
 	r.release()
@@ -52,10 +52,9 @@ func (r reservation) release() {
 	}
 }
 
-// bind returns a socket with the address that gets no packets. Unless it is shared, it
-// has neither SO_REUSEADDR nor SO_REUSEPORT, and the kernel lets no other socket have
-// the address beside it, whatever that one sets. The address may still be missing, as
-// at boot.
+// bind returns a bound socket that receives no packets. Unless shared is true, it sets neither
+// SO_REUSEADDR nor SO_REUSEPORT, so no other socket can bind the same address, whatever its
+// options. The address need not exist yet, as at boot.
 func bind(at netip.AddrPort, protocol corev1.Protocol, shared bool) (fd int, err error) {
 	family, level, freebind := unix.AF_INET6, unix.IPPROTO_IPV6, unix.IPV6_FREEBIND
 	sockaddr := unix.Sockaddr(&unix.SockaddrInet6{Port: int(at.Port()), Addr: at.Addr().As16()})
@@ -71,14 +70,14 @@ func bind(at netip.AddrPort, protocol corev1.Protocol, shared bool) (fd int, err
 		number = unix.IPPROTO_SCTP
 	}
 	if fd, err = unix.Socket(family, kind|unix.SOCK_CLOEXEC, number); err != nil {
-		return 0, fmt.Errorf("make socket: %w", err)
+		return 0, fmt.Errorf("create socket: %w", err)
 	}
 	err = unix.SetsockoptInt(fd, level, freebind, 1)
 	if shared {
 		err = errors.Join(err, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
 	}
 	if protocol == corev1.ProtocolUDP {
-		// Datagrams would wait in the socket for ever.
+		// Without this filter, datagrams would stay in the socket's queue forever.
 		none := unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K}
 		err = errors.Join(err, unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: 1, Filter: &none}))
 	}

@@ -12,20 +12,20 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// quietFor is how long a port must have been free that another program had.
+// quietFor is how long a port must be free after another program used it.
 const quietFor = time.Minute
 
-// use is what becomes of a port that a Service wants.
+// use is the state of a port that a Service wants.
 type use int
 
 const (
 	reserved use = iota // by a socket
 	served              // by a pod of the Service, on the host's network
-	refused             // a pod that is none of the Service's has it
+	refused // a pod outside the Service uses it as hostPort
 )
 
-// wanted returns what becomes of each port that Services want on a node with these
-// pods. Those with an address of the pool want none.
+// wanted returns the state of each port that Services want on a node with these pods. Services with
+// an address from the pool want no ports.
 func wanted(pool loadbalancer.Pool, services []*corev1.Service, pods []*corev1.Pod) map[loadbalancer.Port]use {
 	by := map[loadbalancer.Port][]*corev1.Service{}
 	for _, s := range services {
@@ -67,21 +67,21 @@ func selects(s *corev1.Service, pod *corev1.Pod) bool {
 // table holds the reservations of this node.
 type table struct {
 	addrs []netip.Addr
-	never []loadbalancer.Port // the daemon's own
-	start time.Time           // of the machine
-	held  map[loadbalancer.Port]reservation
-	// used is when another program was last seen to have a port that is wanted.
+	never []loadbalancer.Port // the daemon's own ports
+	start time.Time // boot time of the machine
+	reservations  map[loadbalancer.Port]reservation
+	// used is when another program was last seen using a wanted port.
 	used map[loadbalancer.Port]time.Time
 }
 
-// sync makes the reservations what is wanted, as far as ports are free, and returns
-// what Services can have. The ports of before, as the Node's annotation lists them,
-// were free when the daemon stopped.
+// sync reserves the wanted ports that are free, releases all others, and returns the ports that
+// Services can use. before is the Node's annotation; it lists the ports that were free when the
+// daemon stopped.
 func (t *table) sync(now time.Time, want map[loadbalancer.Port]use, before string) (have []loadbalancer.Port) {
-	for p, r := range t.held {
+	for p, r := range t.reservations {
 		if u, ok := want[p]; !ok || u != reserved {
 			r.release()
-			delete(t.held, p)
+			delete(t.reservations, p)
 		}
 	}
 	maps.DeleteFunc(t.used, func(p loadbalancer.Port, _ time.Time) bool { _, ok := want[p]; return !ok })
@@ -95,14 +95,14 @@ func (t *table) sync(now time.Time, want map[loadbalancer.Port]use, before strin
 
 // reserve reports whether the port is reserved now.
 func (t *table) reserve(now time.Time, p loadbalancer.Port, before bool) bool {
-	if t.held[p] != nil {
+	if t.reservations[p] != nil {
 		return true
 	}
 	last, seen := t.used[p]
 	if !seen {
 		last = t.start
 	}
-	if !before && now.Sub(last) < quietFor { // whoever had it may only be restarting
+	if !before && now.Sub(last) < quietFor { // the previous user may only be restarting
 		if probe(t.addrs, p) != nil {
 			t.used[p] = now
 		}
@@ -114,14 +114,14 @@ func (t *table) reserve(now time.Time, p loadbalancer.Port, before bool) bool {
 		return false
 	}
 	delete(t.used, p)
-	t.held[p] = r
+	t.reservations[p] = r
 	return true
 }
 
-// close gives all ports back.
+// close releases all ports.
 func (t *table) close() {
-	for _, r := range t.held {
+	for _, r := range t.reservations {
 		r.release()
 	}
-	clear(t.held)
+	clear(t.reservations)
 }

@@ -78,7 +78,7 @@ func TestPortsOfServersThatRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	p := tcp(number)
-	table := &table{addrs: []netip.Addr{own}, start: now.Add(-time.Hour), held: map[loadbalancer.Port]reservation{}, used: map[loadbalancer.Port]time.Time{}}
+	table := &table{addrs: []netip.Addr{own}, start: now.Add(-time.Hour), reservations: map[loadbalancer.Port]reservation{}, used: map[loadbalancer.Port]time.Time{}}
 	defer table.close()
 	step := func(after time.Duration, want bool, what string) {
 		t.Helper()

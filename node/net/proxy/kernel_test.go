@@ -159,11 +159,11 @@ func echo(conn net.Conn, text string) error {
 func TestServicesByNFTables(t *testing.T) { testServices(t, NFTables, "nft") }
 func TestServicesByIPTables(t *testing.T) { testServices(t, IPTables, "iptables") }
 
-func testServices(t *testing.T, mode Mode, program string) {
+func testServices(t *testing.T, mode Mode, binary string) {
 	if !inNamespace(t) {
 		return
 	}
-	if _, err := exec.LookPath(program); err != nil {
+	if _, err := exec.LookPath(binary); err != nil {
 		t.Skip(err)
 	}
 	port := echoServer(t)

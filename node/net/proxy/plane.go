@@ -20,16 +20,16 @@ import (
 	"github.com/mootkube/moot/node/net/balance"
 )
 
-// plane is a data plane with what the providers of upstream do not have.
+// plane is a data plane: a proxy.Provider with the lifecycle functions that upstream lacks.
 type plane struct {
 	proxy.Provider
-	ready <-chan struct{}                 // closed when what the provider was told is served
-	run   func(ctx context.Context) error // until ctx ends
-	lost  func([]lostEndpoint)            // told of endpoints on nodes that are not heard from; may be nil
+	ready <-chan struct{} // closed when the initial Services are served
+	run   func(ctx context.Context) error // blocks until ctx ends
+	lost  func([]lostEndpoint) // receives the endpoints on unreachable nodes; may be nil
 	close func()
 }
 
-// disconnectNew ends the TCP connections to servers that are dead now and were not before. It
+// disconnectNew closes the TCP connections to the servers that are in now but not in before. It
 // returns now.
 func (p *plane) disconnectNew(before, now []netip.AddrPort) []netip.AddrPort {
 	for _, addr := range now {
@@ -40,12 +40,12 @@ func (p *plane) disconnectNew(before, now []netip.AddrPort) []netip.AddrPort {
 	return now
 }
 
-// kubePlane serves by a provider of upstream, whose loop cannot be stopped. watch runs beside it
-// until its context ends.
+// kubePlane wraps a kube-proxy provider, whose loop cannot be stopped. watch runs beside it until
+// its context ends.
 func kubePlane(provider proxy.Provider, watch func(context.Context)) *plane {
 	ready := make(chan struct{})
-	close(ready) // it writes its rules before it returns from being told that it was told all
-	p := &plane{Provider: complete{provider}, ready: ready, close: func() {}}
+	close(ready) // kube-proxy writes its rules before its last Synced handler returns
+	p := &plane{Provider: ingressFilter{provider}, ready: ready, close: func() {}}
 	p.run = func(ctx context.Context) error {
 		go provider.SyncLoop()
 		watch(ctx)
@@ -91,7 +91,7 @@ func (p *Proxy) openBalancer(ctx context.Context, recorder events.EventRecorder)
 	}, nil
 }
 
-// addSCTP has kube-proxy serve the SCTP ports that a provider ignores.
+// addSCTP lets kube-proxy serve the SCTP ports, which the given provider ignores.
 func (p *Proxy) addSCTP(ctx context.Context, to proxy.Provider, recorder events.EventRecorder) proxy.Provider {
 	return &withSCTP{
 		Provider: to,
@@ -117,15 +117,15 @@ func targets(gone []lostEndpoint) []ebpf.Target {
 		switch {
 		case e.protocol == "TCP":
 			out = append(out, ebpf.Target{Addr: e.addr, Protocol: ebpf.TCP, Opening: e.suspect})
-		case e.protocol == "UDP" && !e.suspect: // nothing opens
+		case e.protocol == "UDP" && !e.suspect: // UDP has no handshake to abort
 			out = append(out, ebpf.Target{Addr: e.addr, Protocol: ebpf.UDP})
 		}
 	}
 	return out
 }
 
-// cgroupV2 finds where cgroup v2 is mounted, as the only hierarchy or beside
-// those of version 1; all processes of the node are below.
+// cgroupV2 finds the mount point of cgroup v2, alone or beside cgroup v1. All processes of the node
+// are below it.
 func cgroupV2() (string, error) {
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -148,8 +148,8 @@ func cgroupV2() (string, error) {
 	return best, nil
 }
 
-// CheckMounts says what the eBPF data plane needs of the host's file systems and
-// lacks. It changes nothing.
+// CheckMounts returns an error if a file system that the eBPF data plane needs is missing. It
+// changes nothing.
 func CheckMounts() error {
 	_, err := cgroupV2()
 	if _, statErr := os.Stat("/sys/fs/bpf"); statErr != nil {
@@ -158,7 +158,7 @@ func CheckMounts() error {
 	return err
 }
 
-// mountBPF makes sure that pins can be kept below dir, as systemd does at boot.
+// mountBPF mounts a bpffs on dir unless there is one, as systemd does at boot.
 func mountBPF(dir string) error {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {

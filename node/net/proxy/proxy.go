@@ -1,23 +1,20 @@
-// Package proxy serves Services on this node: by the kernel's eBPF data plane
-// (node/net/balance on package ebpf), and where that does not work by upstream's
-// kube-proxy, in its nftables mode or, on a host without a usable nft, its
-// iptables mode. SCTP ports are always served by kube-proxy.
+// Package proxy serves Services on this node. It uses the eBPF data plane (node/net/balance and
+// package ebpf). Where that does not work, it uses upstream's kube-proxy in nftables mode or,
+// without a usable nft, in iptables mode. kube-proxy always serves the SCTP ports.
 //
-// Data flow: informers for Services, EndpointSlices, ServiceCIDRs and this Node
-// feed the provider of the mode, which puts them into the kernel. Between them
-// stands [wary], which knows from the members whom this node does not hear from.
-// What is in the kernel outlives the process: a restart takes over what it finds,
-// and no connection is dropped.
+// Data flow: informers for Services, EndpointSlices, ServiceCIDRs and this Node feed the mode's
+// provider, which writes to the kernel. On the way, [reachabilityFilter] removes the endpoints on
+// suspect and dead nodes. The kernel state outlives the process: a restart adopts it, and no
+// connection is dropped.
 //
-// Upstream's own main loop is not used: it never returns, exits the process when
-// the Node's addresses change, opens ports of its own and sets conntrack sysctls,
-// which fails in a network namespace. Health and metrics ports are off.
+// Upstream's main loop is not used. It never returns, exits the process when the Node's addresses
+// change, opens ports, and sets conntrack sysctls, which fails in a network namespace. Health and
+// metrics ports are off.
 //
-// [Proxy.Run] owns the informers and the provider's loop. The loop of kube-proxy
-// has no way to stop and idles until the process ends, so Run may be called once
-// in a process.
+// [Proxy.Run] owns the informers and the provider's loop. kube-proxy's loop cannot be stopped and
+// idles until the process ends, so call Run only once in a process.
 //
-// It refuses IPVS.
+// IPVS is not supported.
 package proxy
 
 import (
@@ -47,28 +44,28 @@ import (
 	"github.com/mootkube/moot/node/net/balance"
 )
 
-// Mode is a way to put Services into the kernel.
+// Mode selects the data plane for Services.
 type Mode string
 
 // The modes.
 const (
-	Auto     Mode = "auto"     // the first of the others that can be used
+	Auto     Mode = "auto" // the first of the next three that works
 	EBPF     Mode = "ebpf"     // needs cgroup v2 and a bpffs
-	NFTables Mode = "nftables" // needs the nft program, 1.0.1 or later
-	IPTables Mode = "iptables" // needs the iptables program
-	None     Mode = "none"     // Services are somebody else's business
+	NFTables Mode = "nftables" // needs the nft binary, 1.0.1 or later
+	IPTables Mode = "iptables" // needs the iptables binary
+	None     Mode = "none" // other software serves Services
 )
 
-// Modes are all modes there are.
+// Modes returns all modes.
 func Modes() []Mode { return []Mode{Auto, EBPF, NFTables, IPTables, None} }
 
-// String is the mode as it is written.
+// String returns the mode's name.
 func (m *Mode) String() string { return string(*m) }
 
 // Type names the values of the flag.
 func (m *Mode) Type() string { return "auto|ebpf|nftables|iptables|none" }
 
-// Set reads a mode.
+// Set parses a mode.
 func (m *Mode) Set(s string) error {
 	if !slices.Contains(Modes(), Mode(s)) {
 		return errors.New("must be auto, ebpf, nftables, iptables or none")
@@ -77,7 +74,7 @@ func (m *Mode) Set(s string) error {
 	return nil
 }
 
-// Config is what the proxy is told.
+// Config configures the proxy.
 type Config struct {
 	NodeName     string
 	NodeIPs      []netip.Addr
@@ -85,23 +82,23 @@ type Config struct {
 	Kubeconfig   string         // needs what the ClusterRole system:node-proxier grants
 	Mode         Mode
 
-	Pins    string                  // directory on a bpffs for what outlives the process
+	Pins    string // directory on a bpffs for the pinned programs and maps
 	NoTCX   bool                    // as on kernels before 6.6
-	XDP     bool                    // lead packets from outside on in network drivers
-	Overlay []string                // devices of the pod network between nodes
-	Homes   []balance.Home          // Services that this daemon serves itself
-	Doubts  func() map[string]Doubt // whom this node does not hear from, by name
-	Changed <-chan struct{}         // says that Doubts may have changed
+	XDP     bool // forward external traffic in the network driver
+	Overlay []string // interfaces of the pod network between nodes
+	Homes   []balance.Home // node-local Services, which this daemon serves itself
+	Doubts  func() map[string]Doubt // returns the suspect and dead nodes, by name
+	Changed <-chan struct{} // signals that this result may have changed
 
-	// DeadAPIs lists the API servers of dead members. Clients that were led to one while this
-	// daemon restarted are disconnected; their endpoints name no node that Doubts could have.
+	// DeadAPIs lists the API servers of dead members. Clients that were sent to one while this
+	// daemon restarted are disconnected. They need a separate list because their endpoints have no
+	// node name.
 	DeadAPIs func() []netip.AddrPort
 
 	Log *slog.Logger
 }
 
-// DefaultConfig returns a configuration with the usual paths, for a node that
-// doubts nobody.
+// DefaultConfig returns a configuration with the usual paths, in which all nodes are reachable.
 func DefaultConfig() Config {
 	return Config{
 		Mode: Auto, Pins: "/sys/fs/bpf/moot",
@@ -110,7 +107,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate says what is wrong with the settings, all of it at once.
+// Validate returns all errors in the configuration.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.NodeName == "" {
@@ -128,15 +125,15 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("mode %q: must be one of %v", c.Mode, Modes()))
 	}
 	if c.Doubts == nil || c.DeadAPIs == nil || c.Log == nil {
-		errs = append(errs, errors.New("doubts, dead API servers or logger: not set"))
+		errs = append(errs, errors.New("unreachable nodes, dead API servers or logger: not set"))
 	}
 	return errors.Join(errs...)
 }
 
-// Serving says how Services are served.
+// Serving describes the mode in use.
 type Serving struct {
 	Mode Mode   `json:"mode"`
-	Why  string `json:"why,omitempty"` // why not a better mode
+	Why  string `json:"why,omitempty"` // why a better mode is not used
 }
 
 // Proxy is a Service proxy, not yet started.
@@ -166,10 +163,9 @@ func New(cfg Config) (*Proxy, error) {
 	return &Proxy{cfg: cfg, client: client}, nil
 }
 
-// Run proxies Services until ctx ends, and then returns nil. changed says that
-// there may be other doubts; it may be nil. ready, which may be nil, is called
-// once: when all Services known at the start are served. What is in the kernel
-// stays when Run returns.
+// Run proxies Services until ctx ends, and then returns nil. changed signals that the reachability
+// of nodes may have changed. ready is called once, when all initial Services are served. Both may
+// be nil. The kernel keeps its state when Run returns.
 func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Serving)) error {
 	if p.cfg.Mode == None {
 		removeOther(ctx, p.cfg, None)
@@ -190,10 +186,10 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 	}
 	defer plane.close()
 	removeOther(ctx, p.cfg, serving.Mode)
-	provider := newWary(plane, plane.lost)
+	provider := newReachabilityFilter(plane, plane.lost)
 	synced := newSyncWatch(func() {
 		if ready != nil {
-			go func() { // the plane's own loop may have to do something first
+			go func() { // the plane may need a pass of its loop first
 				select {
 				case <-plane.ready:
 					ready(serving)
@@ -203,7 +199,7 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 		}
 	})
 	group, ctx := errgroup.WithContext(ctx)
-	provider.doubt(p.cfg.Doubts())
+	provider.setUnreachable(p.cfg.Doubts())
 	stopInformers := p.startInformers(ctx, provider, synced)
 	defer stopInformers()
 	group.Go(func() error { return plane.run(ctx) })
@@ -212,7 +208,7 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 		for {
 			select {
 			case <-changed:
-				provider.doubt(p.cfg.Doubts())
+				provider.setUnreachable(p.cfg.Doubts())
 				dead = plane.disconnectNew(dead, p.cfg.DeadAPIs())
 			case <-ctx.Done():
 				return nil
@@ -222,35 +218,34 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 	return group.Wait()
 }
 
-// SetServing says whether this daemon serves a home itself; its clients on this
-// node are led here or elsewhere accordingly when it returns. With kube-proxy
-// it changes nothing.
-func (p *Proxy) SetServing(home types.NamespacedName, serving bool) error {
+// SetServing sets whether this daemon serves a node-local Service. When it returns, clients on this
+// node go to this daemon or to other nodes accordingly. With kube-proxy it has no effect.
+func (p *Proxy) SetServing(service types.NamespacedName, serving bool) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i := range p.cfg.Homes {
-		if p.cfg.Homes[i].Service == home {
-			p.cfg.Homes[i].Serving = serving // for a plane that is still to come
+		if p.cfg.Homes[i].Service == service {
+			p.cfg.Homes[i].Serving = serving // for a plane that is not open yet
 		}
 	}
 	if p.balancer == nil {
 		return nil
 	}
-	return p.balancer.SetServing(home, serving)
+	return p.balancer.SetServing(service, serving)
 }
 
-// HandOver leads the clients of all homes to other nodes, before this daemon
-// stops to serve them.
+// HandOver sends the clients of all node-local Services to other nodes. Call it before this daemon
+// stops serving them.
 func (p *Proxy) HandOver() error {
 	var errs []error
-	for _, home := range p.cfg.Homes {
-		errs = append(errs, p.SetServing(home.Service, false))
+	for _, service := range p.cfg.Homes {
+		errs = append(errs, p.SetServing(service.Service, false))
 	}
 	return errors.Join(errs...)
 }
 
-// startInformers feeds the proxier until ctx ends; the function it returns waits
-// for the informers to be gone.
+// startInformers feeds the proxier until ctx ends. The returned function waits until the informers
+// have stopped.
 func (p *Proxy) startInformers(ctx context.Context, proxier proxy.Provider, synced *syncWatch) (wait func()) {
 	const resync = 15 * time.Minute
 	trim := informers.WithTransform(trimManagedFields)

@@ -11,11 +11,11 @@ import (
 	"k8s.io/kubernetes/pkg/proxy"
 )
 
-const tableLook = 2 * time.Second
+const tableCheckInterval = 2 * time.Second
 
-// restoring has kube-proxy write its nftables table again after a reload of the host's firewall
-// took it away. By itself it notices that only when a Service changes, or after an hour.
-type restoring struct {
+// tableRestorer makes kube-proxy write its nftables table again after a reload of the host's
+// firewall removed it. kube-proxy alone notices that only when a Service changes, or after an hour.
+type tableRestorer struct {
 	proxy.Provider
 	family netnft.TableFamily // of one of its tables
 
@@ -23,7 +23,7 @@ type restoring struct {
 	topology map[string]string
 }
 
-func (r *restoring) OnTopologyChange(labels map[string]string) {
+func (r *tableRestorer) OnTopologyChange(labels map[string]string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.topology = labels
@@ -31,8 +31,8 @@ func (r *restoring) OnTopologyChange(labels map[string]string) {
 }
 
 // watch runs until ctx ends.
-func (r *restoring) watch(ctx context.Context) {
-	tick := time.NewTicker(tableLook)
+func (r *tableRestorer) watch(ctx context.Context) {
+	tick := time.NewTicker(tableCheckInterval)
 	defer tick.Stop()
 	for {
 		select {

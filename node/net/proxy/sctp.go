@@ -9,11 +9,12 @@ import (
 	"k8s.io/kubernetes/pkg/proxy"
 )
 
-// withSCTP adds SCTP to the eBPF provider, which cannot balance it: the kernel runs no
-// programs when an SCTP socket connects. A second provider, kube-proxy, gets the SCTP ports
-// alone. It starts with the first such port, so that other clusters pay nothing for it.
+// withSCTP adds SCTP to the eBPF provider, which cannot balance it: the kernel runs no programs
+// when an SCTP socket connects. A second provider, kube-proxy, gets only the SCTP ports. It starts
+// with the first such port, so other clusters pay nothing for it.
 //
-// It is not told the Service networks: it would drop packets to the Services that it does not know.
+// kube-proxy does not get the Service CIDRs, because it would drop packets to the Services that it
+// does not know.
 type withSCTP struct {
 	proxy.Provider
 	start   func() (proxy.Provider, error)
@@ -22,7 +23,7 @@ type withSCTP struct {
 
 	mu             sync.Mutex
 	sctp           proxy.Provider // nil until it is needed
-	err            error          // of start, which is tried once
+	err            error // result of start, which is tried once
 	topology       map[string]string
 	servicesSynced bool
 	slicesSynced   bool
@@ -37,11 +38,11 @@ func (w *withSCTP) startLocked() bool {
 		return false
 	}
 	w.sctp.OnTopologyChange(w.topology)
-	w.tellSyncedLocked()
+	w.forwardSyncedLocked()
 	return true
 }
 
-func (w *withSCTP) tellSyncedLocked() {
+func (w *withSCTP) forwardSyncedLocked() {
 	switch {
 	case !w.servicesSynced || !w.slicesSynced:
 	case w.sctp == nil:
@@ -128,7 +129,7 @@ func (w *withSCTP) markSynced(kind *bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	*kind = true
-	w.tellSyncedLocked()
+	w.forwardSyncedLocked()
 }
 
 func (w *withSCTP) OnTopologyChange(labels map[string]string) {

@@ -7,15 +7,15 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 )
 
-// syncWatch calls done once, when both kinds of object have been handed to the
-// handlers registered before it in full. The proxier is one of those, and writes
-// its rules before it returns from the second.
+// syncWatch calls done once, when the handlers registered before it have received all Services and
+// EndpointSlices. The proxier is such a handler, and it writes its rules before its last Synced
+// call returns.
 type syncWatch struct {
 	done func()
 
 	mu               sync.Mutex
 	services, slices bool
-	told             bool
+	called             bool
 }
 
 func newSyncWatch(done func()) *syncWatch { return &syncWatch{done: done} }
@@ -26,10 +26,10 @@ func (s *syncWatch) OnEndpointSlicesSynced() { s.mark(&s.slices) }
 func (s *syncWatch) mark(kind *bool) {
 	s.mu.Lock()
 	*kind = true
-	tell := s.services && s.slices && !s.told
-	s.told = s.told || tell
+	call := s.services && s.slices && !s.called
+	s.called = s.called || call
 	s.mu.Unlock()
-	if tell {
+	if call {
 		s.done()
 	}
 }

@@ -21,8 +21,8 @@ import (
 // kubeProxyTable is the table of upstream's nftables mode.
 const kubeProxyTable = "kube-proxy"
 
-// Remains lists what the proxy left on this host, in every mode; pins is the
-// [Config]'s. Connections through kube-proxy that are open stay so.
+// Remains lists the proxy's leftovers on this host, in every mode. pins is [Config.Pins]. Open
+// connections through kube-proxy survive the removal.
 func Remains(pins string) ([]reset.Item, error) {
 	var items []reset.Item
 	if _, err := os.Lstat(pins); !errors.Is(err, fs.ErrNotExist) {
@@ -49,10 +49,10 @@ func hasServiceRules() (bool, error) {
 	if slices.ContainsFunc(tables, func(t *netnft.Table) bool { return t.Name == kubeProxyTable }) {
 		return true, nil
 	}
-	for _, program := range iptablesPrograms() {
-		rules, err := exec.Command(program + "-save").Output() //nolint:gosec,noctx // a fixed name; it only lists
+	for _, binary := range iptablesBinaries() {
+		rules, err := exec.Command(binary + "-save").Output() //nolint:gosec,noctx // a fixed name; it only lists
 		if err != nil {
-			return false, fmt.Errorf("run %s-save: %w", program, err)
+			return false, fmt.Errorf("run %s-save: %w", binary, err)
 		}
 		if removal(string(rules)) != "" {
 			return true, nil
@@ -61,14 +61,14 @@ func hasServiceRules() (bool, error) {
 	return false, nil
 }
 
-// iptablesPrograms are those installed, for both families. The older kind is left
-// out unless it has tables: running it could make some.
-func iptablesPrograms() []string {
+// iptablesBinaries returns the installed iptables binaries of both families. It omits
+// iptables-legacy unless that has tables, because running it could create some.
+func iptablesBinaries() []string {
 	var found []string
 	for name, tables := range map[string]string{"iptables": "/proc/net/ip_tables_names", "ip6tables": "/proc/net/ip6_tables_names"} {
 		kinds := []string{name + "-nft"}
 		if _, err := exec.LookPath(kinds[0] + "-save"); err != nil {
-			kinds[0] = name // where there is one kind, it has no other name
+			kinds[0] = name // a single installed variant has no suffix
 		}
 		if names, err := os.ReadFile(tables); err == nil && len(names) > 0 {
 			kinds = append(kinds, name+"-legacy")
@@ -82,9 +82,9 @@ func iptablesPrograms() []string {
 	return found
 }
 
-// removal is what iptables-restore takes to remove kube-proxy's chains, and the rules
-// of others' chains that lead there, from what iptables-save wrote. It is empty when
-// there are none. Upstream's own cleanup leaves some chains.
+// removal takes the output of iptables-save and returns input for iptables-restore that removes
+// kube-proxy's chains and the jumps to them. It is empty if there are none. Upstream's own cleanup
+// leaves some chains behind.
 func removal(saved string) string {
 	const prefix = "KUBE-"
 	var out strings.Builder
@@ -102,7 +102,7 @@ func removal(saved string) string {
 			jumps = append(jumps, "-D"+strings.TrimPrefix(line, "-A"))
 		case fields[0] == "COMMIT" && len(chains) > 0:
 			out.WriteString(table + strings.Join(jumps, ""))
-			for _, operation := range []string{"-F ", "-X "} { // all are empty before the first goes
+			for _, operation := range []string{"-F ", "-X "} { // flush all chains before deleting the first
 				for _, chain := range chains {
 					out.WriteString(operation + chain + "\n")
 				}
@@ -118,20 +118,20 @@ func removeServiceRules(ctx context.Context) error {
 	if nftables.CleanupLeftovers(ctx) {
 		errs = append(errs, errors.New("remove nftables tables of kube-proxy: see the log"))
 	}
-	for _, program := range iptablesPrograms() {
-		rules, err := exec.CommandContext(ctx, program+"-save").Output() //nolint:gosec // a fixed name
+	for _, binary := range iptablesBinaries() {
+		rules, err := exec.CommandContext(ctx, binary+"-save").Output() //nolint:gosec // a fixed name
 		if err != nil {
-			errs = append(errs, fmt.Errorf("run %s-save: %w", program, err))
+			errs = append(errs, fmt.Errorf("run %s-save: %w", binary, err))
 			continue
 		}
 		input := removal(string(rules))
 		if input == "" {
 			continue
 		}
-		restore := exec.CommandContext(ctx, program+"-restore", "--noflush") //nolint:gosec // a fixed name
+		restore := exec.CommandContext(ctx, binary+"-restore", "--noflush") //nolint:gosec // a fixed name
 		restore.Stdin = strings.NewReader(input)
 		if out, err := restore.CombinedOutput(); err != nil {
-			errs = append(errs, fmt.Errorf("remove chains of kube-proxy by %s-restore: %w: %s", program, err, strings.TrimSpace(string(out))))
+			errs = append(errs, fmt.Errorf("remove chains of kube-proxy by %s-restore: %w: %s", binary, err, strings.TrimSpace(string(out))))
 		}
 	}
 	return errors.Join(errs...)

@@ -29,7 +29,7 @@ import (
 	"github.com/mootkube/moot/ebpf"
 )
 
-// upstreamConfig is upstream's defaults with what differs here.
+// upstreamConfig returns kube-proxy's default configuration with Moot's changes.
 func upstreamConfig(cfg *Config, mode Mode) (*proxyconfig.KubeProxyConfiguration, error) {
 	versioned := &kubeproxyv1alpha1.KubeProxyConfiguration{}
 	proxyconfigscheme.Scheme.Default(versioned)
@@ -77,7 +77,7 @@ func (p *Proxy) newPlane(ctx context.Context, recorder events.EventRecorder) (*p
 	return nil, Serving{}, fmt.Errorf("no way to proxy Services: %w; install the package nftables", errors.Join(errs...))
 }
 
-// kubeProxy is upstream's proxier, for both families where pods have both.
+// kubeProxy creates upstream's proxier, for both address families in a dual-stack cluster.
 func (p *Proxy) kubeProxy(ctx context.Context, mode Mode, recorder events.EventRecorder) (*plane, error) {
 	var proxiers []proxy.Provider
 	for _, cidr := range p.cfg.ClusterCIDRs {
@@ -98,7 +98,7 @@ func (p *Proxy) kubeProxy(ctx context.Context, mode Mode, recorder events.EventR
 	if mode != NFTables {
 		return kubePlane(provider, func(ctx context.Context) { <-ctx.Done() }), nil
 	}
-	restored := &restoring{Provider: provider, family: netnft.TableFamilyIPv4}
+	restored := &tableRestorer{Provider: provider, family: netnft.TableFamilyIPv4}
 	if p.cfg.ClusterCIDRs[0].Addr().Is6() {
 		restored.family = netnft.TableFamilyIPv6
 	}
@@ -106,12 +106,12 @@ func (p *Proxy) kubeProxy(ctx context.Context, mode Mode, recorder events.EventR
 }
 
 func (p *Proxy) newProxierOf(ctx context.Context, mode Mode, cidr netip.Prefix, recorder events.EventRecorder) (proxy.Provider, error) {
-	program := "nft"
+	binary := "nft"
 	if mode == IPTables {
-		program = "iptables"
+		binary = "iptables"
 	}
-	if _, err := exec.LookPath(program); err != nil {
-		return nil, fmt.Errorf("mode %s: find %s: %w", mode, program, err)
+	if _, err := exec.LookPath(binary); err != nil {
+		return nil, fmt.Errorf("mode %s: find %s: %w", mode, binary, err)
 	}
 	conf, err := upstreamConfig(&p.cfg, mode)
 	if err != nil {
@@ -128,7 +128,7 @@ func (p *Proxy) newProxierOf(ctx context.Context, mode Mode, cidr netip.Prefix, 
 			nodeIP = ip.AsSlice()
 		}
 	}
-	// Health check ports of Services ask it; it listens on nothing of its own.
+	// The health check ports of Services query this server. It does not listen itself.
 	health := healthcheck.NewProxyHealthServer("", 2*conf.SyncPeriod.Duration, nil)
 	var proxier proxy.Provider
 	if mode == NFTables {
@@ -149,9 +149,8 @@ func (p *Proxy) newProxierOf(ctx context.Context, mode Mode, cidr netip.Prefix, 
 	return proxier, nil
 }
 
-// ensureTable makes the proxier's table if it is not there: upstream lists what
-// is in it before it makes it, and logs an error. It also tells, before anything
-// depends on it, whether the kernel has nftables at all.
+// ensureTable creates the proxier's table if it is missing: upstream lists the table before it
+// creates it, and logs an error. It also finds out early whether the kernel has nftables.
 func ensureTable(family corev1.IPFamily) error {
 	conn, err := netnft.New()
 	if err != nil {
@@ -163,21 +162,21 @@ func ensureTable(family corev1.IPFamily) error {
 	}
 	conn.AddTable(table)
 	if err := conn.Flush(); err != nil {
-		return fmt.Errorf("make nftables table: %w", err)
+		return fmt.Errorf("create nftables table: %w", err)
 	}
 	return nil
 }
 
-// removeOther removes what an earlier start left of the other modes: two at
-// once would translate a packet twice.
+// removeOther removes the state that an earlier start left in another mode. Two modes at once would
+// translate a packet twice.
 func removeOther(ctx context.Context, cfg Config, mode Mode) {
 	if mode != EBPF {
 		if err := ebpf.Remove(ebpf.Config{Pins: cfg.Pins, Log: cfg.Log}); err != nil {
-			cfg.Log.Warn("the eBPF data plane of an earlier start may serve beside kube-proxy", "err", err)
+			cfg.Log.Warn("cannot remove the eBPF data plane of an earlier start; it may conflict with kube-proxy", "err", err)
 		}
 	}
 	if mode == None {
-		return // what is there may be a kube-proxy that somebody else runs
+		return // the rules may belong to a kube-proxy that somebody else runs
 	}
 	// The other modes use the nftables table: eBPF for SCTP, see [withSCTP].
 	if mode == IPTables {
@@ -189,9 +188,9 @@ func removeOther(ctx context.Context, cfg Config, mode Mode) {
 	}
 }
 
-// mayHaveIPTablesRules tells whether it is worth a second of running iptables
-// programs to look for rules of the proxier. Today's iptables keeps its chains in
-// nftables, which are listed in a moment; the older one has tables of its own.
+// mayHaveIPTablesRules is a quick check before the iptables cleanup, which takes a second.
+// iptables-nft keeps its chains in nftables, which can be listed quickly. iptables-legacy has
+// separate tables.
 func mayHaveIPTablesRules() bool {
 	for _, list := range []string{"/proc/net/ip_tables_names", "/proc/net/ip6_tables_names"} {
 		if names, err := os.ReadFile(list); err == nil && len(names) > 0 {

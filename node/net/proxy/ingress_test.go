@@ -29,7 +29,7 @@ func TestOnlyCompleteAddresses(t *testing.T) {
 		{IP: "192.0.2.1"}, {IP: "192.0.2.2", Ports: []corev1.PortStatus{port(80)}}, {IP: "192.0.2.3", Ports: []corev1.PortStatus{port(80), port(22)}},
 	}
 	var to services
-	complete{&to}.OnServiceUpdate(s, s)
+	ingressFilter{&to}.OnServiceUpdate(s, s)
 	if to.last != "192.0.2.1 192.0.2.3 " || len(s.Status.LoadBalancer.Ingress) != 3 {
 		t.Errorf("passed on %s, left %v", to.last, s.Status.LoadBalancer.Ingress)
 	}

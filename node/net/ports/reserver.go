@@ -25,104 +25,104 @@ import (
 )
 
 const (
-	settle = 20 * time.Millisecond // changes within this time are handled as one
-	retry  = 5 * time.Second       // while a port is wanted that is not free, or the Node could not be written
+	settle = 20 * time.Millisecond // changes within this time are batched
+	retry  = 5 * time.Second // delay if a wanted port is in use or the Node could not be written
 )
 
-// Config is what a [Holder] is told.
+// Config configures a [Reserver].
 type Config struct {
 	Mode     Mode
 	NodeName string
 	NodeIPs  []netip.Addr
-	// Never are ports of this daemon, which it may open later.
+	// Never lists ports that must not be reserved, because this daemon may open them later.
 	Never      []loadbalancer.Port
 	Kubeconfig string // of a client that reads Nodes, Services and pods, and writes this Node
 	Log        *slog.Logger
 }
 
-// Holder reserves ports of this node.
-type Holder struct {
+// Reserver reserves ports of this node.
+type Reserver struct {
 	cfg    Config
 	client kubernetes.Interface
-	start  time.Time // of the machine
+	start  time.Time // boot time of the machine
 	change chan struct{}
 }
 
-// New returns a holder. It starts nothing.
-func New(cfg Config) (*Holder, error) {
+// New returns a Reserver. It starts nothing.
+func New(cfg Config) (*Reserver, error) {
 	rest, err := clientcmd.BuildConfigFromFlags("", cfg.Kubeconfig)
 	if err != nil {
-		return nil, fmt.Errorf("read kubeconfig of the ports: %w", err)
+		return nil, fmt.Errorf("read kubeconfig for port reservations: %w", err)
 	}
 	rest.ContentType, rest.AcceptContentTypes = runtime.ContentTypeProtobuf, runtime.ContentTypeProtobuf+","+runtime.ContentTypeJSON
 	client, err := kubernetes.NewForConfig(rest)
 	if err != nil {
-		return nil, fmt.Errorf("build client of the ports: %w", err)
+		return nil, fmt.Errorf("build client for port reservations: %w", err)
 	}
-	start, err := machineStart(time.Now())
-	return newHolder(cfg, client, start), err
+	start, err := bootTime(time.Now())
+	return newReserver(cfg, client, start), err
 }
 
-func newHolder(cfg Config, client kubernetes.Interface, start time.Time) *Holder {
-	return &Holder{cfg: cfg, client: client, start: start, change: make(chan struct{}, 1)}
+func newReserver(cfg Config, client kubernetes.Interface, start time.Time) *Reserver {
+	return &Reserver{cfg: cfg, client: client, start: start, change: make(chan struct{}, 1)}
 }
 
-// Run reserves ports until ctx ends, and then returns nil. With the mode [None] it only
-// takes back what the Node's annotation says.
-func (h *Holder) Run(ctx context.Context) error {
+// Run reserves ports until ctx ends, and then returns nil. In mode [None] it only removes the
+// Node's annotation.
+func (r *Reserver) Run(ctx context.Context) error {
 	t := &table{
-		addrs: h.cfg.NodeIPs, never: h.cfg.Never, start: h.start,
-		held: map[loadbalancer.Port]reservation{}, used: map[loadbalancer.Port]time.Time{},
+		addrs: r.cfg.NodeIPs, never: r.cfg.Never, start: r.start,
+		reservations: map[loadbalancer.Port]reservation{}, used: map[loadbalancer.Port]time.Time{},
 	}
 	defer t.close()
 
-	which := fields.Everything() // the pools of all say which Services want no ports
-	if h.cfg.Mode == None {
-		which = fields.OneTermEqualSelector("metadata.name", h.cfg.NodeName)
+	which := fields.Everything() // the address pools of all nodes determine which Services need no ports
+	if r.cfg.Mode == None {
+		which = fields.OneTermEqualSelector("metadata.name", r.cfg.NodeName)
 	}
-	nodes := coreinformers.NewFilteredNodeInformer(h.client, 0, nil, selecting(which))
-	services := coreinformers.NewFilteredServiceInformer(h.client, "", 0, nil, selecting(loadbalancer.Selector()))
-	pods := coreinformers.NewFilteredPodInformer(h.client, "", 0, nil, selecting(fields.AndSelectors(
-		fields.OneTermEqualSelector("spec.nodeName", h.cfg.NodeName),
+	nodes := coreinformers.NewFilteredNodeInformer(r.client, 0, nil, selecting(which))
+	services := coreinformers.NewFilteredServiceInformer(r.client, "", 0, nil, selecting(loadbalancer.Selector()))
+	pods := coreinformers.NewFilteredPodInformer(r.client, "", 0, nil, selecting(fields.AndSelectors(
+		fields.OneTermEqualSelector("spec.nodeName", r.cfg.NodeName),
 		fields.OneTermNotEqualSelector("status.phase", string(corev1.PodSucceeded)),
 		fields.OneTermNotEqualSelector("status.phase", string(corev1.PodFailed)))))
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if err := h.watch(ctx, &running, nodes, trimNode); err != nil {
+	if err := r.watch(ctx, &running, nodes, trimNode); err != nil {
 		return err
 	}
-	if h.cfg.Mode != None {
-		if err := errors.Join(h.watch(ctx, &running, services, loadbalancer.Trim), h.watch(ctx, &running, pods, trimPod)); err != nil {
+	if r.cfg.Mode != None {
+		if err := errors.Join(r.watch(ctx, &running, services, loadbalancer.Trim), r.watch(ctx, &running, pods, trimPod)); err != nil {
 			return err
 		}
 	}
-	h.loop(ctx, func() bool {
+	r.loop(ctx, func() bool {
 		list := listed[*corev1.Node](nodes)
-		i := slices.IndexFunc(list, func(n *corev1.Node) bool { return n.Name == h.cfg.NodeName })
+		i := slices.IndexFunc(list, func(n *corev1.Node) bool { return n.Name == r.cfg.NodeName })
 		if i < 0 {
-			return true // its kubelet registers it, which is a change
+			return true // the informer fires when the kubelet registers the Node
 		}
 		node := list[i]
-		if h.cfg.Mode == None {
-			return h.publish(ctx, node, nil)
+		if r.cfg.Mode == None {
+			return r.publish(ctx, node, nil)
 		}
 		want := wanted(loadbalancer.PoolOf(list...), listed[*corev1.Service](services), listed[*corev1.Pod](pods))
 		have := t.sync(time.Now(), want, node.Annotations[loadbalancer.Annotation])
 		text := loadbalancer.FormatPorts(have)
-		return h.publish(ctx, node, &text) && len(have) == len(want)
+		return r.publish(ctx, node, &text) && len(have) == len(want)
 	})
 	return nil
 }
 
-// watch returns once the informer has everything, or ctx ends.
-func (h *Holder) watch(ctx context.Context, running *sync.WaitGroup, informer cache.SharedIndexInformer, trim cache.TransformFunc) error {
+// watch starts the informer and returns when it has synced or ctx ends.
+func (r *Reserver) watch(ctx context.Context, running *sync.WaitGroup, informer cache.SharedIndexInformer, trim cache.TransformFunc) error {
 	handle, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc: func(any) { h.poke() }, UpdateFunc: func(any, any) { h.poke() }, DeleteFunc: func(any) { h.poke() },
+		AddFunc: func(any) { r.poke() }, UpdateFunc: func(any, any) { r.poke() }, DeleteFunc: func(any) { r.poke() },
 	})
 	if err = errors.Join(err, informer.SetTransform(trim)); err != nil {
-		return fmt.Errorf("watch who wants ports: %w", err)
+		return fmt.Errorf("watch objects for port reservations: %w", err)
 	}
 	running.Go(func() { informer.RunWithContext(ctx) })
 	cache.WaitForCacheSync(ctx.Done(), handle.HasSynced)
@@ -133,8 +133,8 @@ func selecting(selector fields.Selector) func(*metav1.ListOptions) {
 	return func(o *metav1.ListOptions) { o.FieldSelector = selector.String() }
 }
 
-// loop calls look after changes, and soon again when it returns false.
-func (h *Holder) loop(ctx context.Context, look func() bool) {
+// loop calls look after each change, and again after a delay if it returns false.
+func (r *Reserver) loop(ctx context.Context, look func() bool) {
 	for ctx.Err() == nil {
 		var again <-chan time.Time
 		if !look() {
@@ -148,16 +148,16 @@ func (h *Holder) loop(ctx context.Context, look func() bool) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-h.change:
+		case <-r.change:
 		case <-again:
 		}
 	}
 }
 
-func (h *Holder) poke() {
+func (r *Reserver) poke() {
 	select {
-	case h.change <- struct{}{}:
-	default: // one is waiting already
+	case r.change <- struct{}{}:
+	default: // a signal is already pending
 	}
 }
 
@@ -169,9 +169,9 @@ func listed[T any](informer cache.SharedIndexInformer) []T {
 	return out
 }
 
-// publish makes the Node's annotation the text, or removes it for nil. It reports
-// whether that is done.
-func (h *Holder) publish(ctx context.Context, node *corev1.Node, text *string) bool {
+// publish sets the Node's annotation to text, or removes it if text is nil. It reports whether that
+// succeeded.
+func (r *Reserver) publish(ctx context.Context, node *corev1.Node, text *string) bool {
 	now, has := node.Annotations[loadbalancer.Annotation]
 	if has == (text != nil) && (!has || now == *text) {
 		return true
@@ -183,14 +183,14 @@ func (h *Holder) publish(ctx context.Context, node *corev1.Node, text *string) b
 	patch := fmt.Appendf(nil, `{"metadata":{"uid":%q,"annotations":{%q:%s}}}`, node.UID, loadbalancer.Annotation, value)
 	ctx, cancel := context.WithTimeout(ctx, retry)
 	defer cancel()
-	_, err := h.client.CoreV1().Nodes().Patch(ctx, node.Name, types.MergePatchType, patch, metav1.PatchOptions{})
+	_, err := r.client.CoreV1().Nodes().Patch(ctx, node.Name, types.MergePatchType, patch, metav1.PatchOptions{})
 	if err != nil && !errors.Is(ctx.Err(), context.Canceled) {
-		h.cfg.Log.Warn("the ports that LoadBalancer Services can have here are not published yet", "ports", value, "err", err)
+		r.cfg.Log.Warn("cannot publish the ports reserved for LoadBalancer Services, retrying", "ports", value, "err", err)
 	}
 	return err == nil
 }
 
-// trimNode leaves of a Node what is looked at.
+// trimNode keeps only the Node fields that this package reads.
 func trimNode(obj any) (any, error) {
 	if n, ok := obj.(*corev1.Node); ok {
 		out := &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: n.Name, UID: n.UID, ResourceVersion: n.ResourceVersion, Annotations: map[string]string{}}}
@@ -204,7 +204,7 @@ func trimNode(obj any) (any, error) {
 	return obj, nil
 }
 
-// trimPod leaves of a pod what [wanted] looks at.
+// trimPod keeps only the pod fields that [wanted] reads.
 func trimPod(obj any) (any, error) {
 	p, ok := obj.(*corev1.Pod)
 	if !ok {
@@ -222,8 +222,8 @@ func trimPod(obj any) (any, error) {
 	return out, nil
 }
 
-// machineStart is when the kernel started.
-func machineStart(now time.Time) (time.Time, error) {
+// bootTime returns when the kernel started.
+func bootTime(now time.Time) (time.Time, error) {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
 		return time.Time{}, fmt.Errorf("read the machine's uptime: %w", err)

@@ -43,7 +43,7 @@ func TestHolderPublishesWhatItReserves(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		cfg := Config{Mode: mode, NodeName: "n1", NodeIPs: []netip.Addr{own}, Log: slog.New(slog.DiscardHandler)}
-		holder := newHolder(cfg, client, time.Now().Add(-time.Hour))
+		holder := newReserver(cfg, client, time.Now().Add(-time.Hour))
 		go func() { done <- holder.Run(ctx) }()
 		return func() {
 			cancel()

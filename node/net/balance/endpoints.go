@@ -9,16 +9,16 @@ import (
 	"github.com/mootkube/moot/ebpf"
 )
 
-// condition is how an endpoint was when last looked at.
+// condition is the last known state of an endpoint.
 type condition struct {
-	usable      bool // takes new connections, or drains
+	usable      bool // accepts new connections or is draining
 	terminating bool
 }
 
-// endpoints is what a Service's endpoints were, by address and protocol.
+// endpoints holds the last known state of a Service's endpoints, by address and protocol.
 type endpoints map[ebpf.Target]condition
 
-// conditionsOf lists the endpoints of one port.
+// add records the endpoints of one port.
 func (e endpoints) add(protocol ebpf.Protocol, list []proxy.Endpoint) {
 	for _, ep := range list {
 		addr, err := netip.ParseAddr(ep.IP())
@@ -34,10 +34,9 @@ func (e endpoints) add(protocol ebpf.Protocol, list []proxy.Endpoint) {
 	}
 }
 
-// ended lists the endpoints whose sockets lead nowhere now. A UDP socket does
-// not notice when its backend stops: it goes as soon as the endpoint is of no
-// use, as kube-proxy forgets such flows. A TCP connection drains; it is ended
-// only when the pod was on its way out and is gone.
+// ended lists the endpoints whose sockets must be closed. A UDP socket does not notice when its
+// backend stops, so it is closed as soon as the endpoint is unusable; kube-proxy deletes such flows
+// too. A TCP connection drains: it is closed only when a terminating pod has disappeared.
 func ended(before, now endpoints) []ebpf.Target {
 	var out []ebpf.Target
 	for target, was := range before {
@@ -52,8 +51,8 @@ func ended(before, now endpoints) []ebpf.Target {
 	return out
 }
 
-// stillServed leaves out what an endpoint of another Service is.
-func stillServed(targets []ebpf.Target, all map[types.NamespacedName]endpoints) []ebpf.Target {
+// notInUse returns the targets that are not an endpoint of any Service.
+func notInUse(targets []ebpf.Target, all map[types.NamespacedName]endpoints) []ebpf.Target {
 	var out []ebpf.Target
 	for _, t := range targets {
 		used := false
