@@ -53,7 +53,7 @@ type Balancer struct {
 	packets *packets
 
 	mu       sync.Mutex
-	entries     map[frontendKey]*entry
+	entries  map[frontendKey]*entry
 	next     uint32 // the next unused frontend ID or set number
 	seed     maphash.Seed
 	attached bool

@@ -26,9 +26,9 @@ type packets struct {
 	coll  *ebpf.Collection
 	bare  *ebpf.Collection // for interfaces without an Ethernet header; nil until needed
 
-	xdp     *ebpf.Program // nil if XDP is off
-	checkXDP   func(dev netlink.Link, all []netlink.Link) error
-	refused map[int]xdpFailure // by interface index
+	xdp      *ebpf.Program // nil if XDP is off
+	checkXDP func(dev netlink.Link, all []netlink.Link) error
+	refused  map[int]xdpFailure // by interface index
 }
 
 // packetMaps are the maps that only the packet programs use.

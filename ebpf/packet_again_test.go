@@ -12,14 +12,14 @@ import (
 // client is one of node a's, which every case has for its own.
 type client struct {
 	*lab
-	p      *packets
-	front  Frontend
-	from   netip.AddrPort
-	pods   [2]Backend
-	id     uint32
-	set    *uint32
-	viaService    frame
-	answer func(flags uint8)
+	p          *packets
+	front      Frontend
+	from       netip.AddrPort
+	pods       [2]Backend
+	id         uint32
+	set        *uint32
+	viaService frame
+	answer     func(flags uint8)
 }
 
 // serve makes the frontend lead to the pods, 0 or 1.

@@ -64,8 +64,8 @@ type Filter struct {
 
 	mu       sync.Mutex
 	now      generation
-	before   generation // packets in flight may still use it
-	unsure   bool // an update was only partly written
+	before   generation   // packets in flight may still use it
+	unsure   bool         // an update was only partly written
 	attached map[int]bool // whether an interface has the programs; unknown if it has no entry
 }
 

@@ -24,7 +24,7 @@ type Feature struct {
 	Name     string
 	Required bool   // without it kube-proxy has to serve
 	Why      string // what it is used for
-	Err      error // why it is unusable; nil if it works
+	Err      error  // why it is unusable; nil if it works
 }
 
 // Probe asks the running kernel for each feature. It needs root and takes some

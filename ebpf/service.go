@@ -60,7 +60,7 @@ type Backend struct {
 // Service holds the backends and options of a frontend: one port of one Service in one address
 // family.
 type Service struct {
-	Name     string // "namespace/name:port", for messages
+	Name     string    // "namespace/name:port", for messages
 	Backends []Backend // receive new connections; the order does not matter
 	// Draining lists the backends that still answer; it may overlap with Backends. External UDP
 	// flows stay with such a backend. TCP connections always stay with theirs.

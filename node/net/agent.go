@@ -30,32 +30,32 @@ import (
 )
 
 const (
-	settle   = 50 * time.Millisecond // changes within this time are handled as one
-	resync   = 30 * time.Second      // everything is compared at least this often
-	retry    = 2 * time.Second       // after something could not be set
-	waitLong = 10 * time.Second      // a node without a pod network for this long is worth a line
+	settle   = 50 * time.Millisecond // changes within this time are batched
+	resync   = 30 * time.Second      // interval of the full resync
+	retry    = 2 * time.Second       // delay after a failed sync
+	waitLong = 10 * time.Second      // warn if the node has no pod network for this long
 )
 
-// Network is what a node's pods live in.
+// Network describes a node's pod network.
 type Network struct {
-	PodCIDRs []netip.Prefix // the node's own
-	Gateways []netip.Addr   // of each, on this node; DNS listens there
+	PodCIDRs []netip.Prefix // this node's pod networks
+	Gateways []netip.Addr   // one per pod network; DNS listens there
 }
 
-// Agent keeps one node's pod network.
+// Agent maintains one node's pod network.
 type Agent struct {
 	cfg    Config
 	client kubernetes.Interface
 
 	networks atomic.Pointer[map[string][]netip.Prefix]
 
-	// The rest is the loop's.
-	told     string              // the last message on the Node
-	moving   bool                // pods may have addresses of networks given up
-	faraway  map[netip.Addr]way  // how nodes were reached when last known
-	guarded  string              // what the guard holds
-	cleared  bool                // nothing of another mode is left
-	warnings map[string][]string // what the administrator should look at, by subject
+	// Only the loop uses the fields below.
+	lastMessage string                  // message of the last Event on the Node
+	moving      bool                    // pods may still have addresses from a previous pod network
+	lastPaths   map[netip.Addr]nodePath // last known path to each node
+	filtered    string                  // members and port that the overlay filter allows
+	cleared     bool                    // the leftovers of other modes have been removed
+	warnings    map[string][]string     // warnings for the administrator, by subject
 
 	encryptor *encryptor
 }
@@ -75,24 +75,23 @@ func New(cfg Config) (*Agent, error) {
 	if err != nil {
 		return nil, fmt.Errorf("build network client: %w", err)
 	}
-	a := &Agent{cfg: cfg, client: client, moving: true, faraway: map[netip.Addr]way{}}
+	a := &Agent{cfg: cfg, client: client, moving: true, lastPaths: map[netip.Addr]nodePath{}}
 	a.encryptor = newEncryptor(&a.cfg)
 	return a, nil
 }
 
-// Run keeps the network until ctx ends, and then returns nil. ready, which may
-// be nil, is called when the node has a pod network and the plugin is
-// configured, and again when it has another one. What was set stays when Run
-// returns, for the pods that run on.
+// Run maintains the network until ctx ends, and then returns nil. ready may be nil. It is called
+// when the node has a pod network and the CNI plugin is configured, and again when the network
+// changes. The host's configuration stays when Run returns, because pods keep running.
 func (a *Agent) Run(ctx context.Context, ready func(Network)) error {
 	trigger := make(chan struct{}, 1)
 	poke := func() {
 		select {
 		case trigger <- struct{}{}:
-		default: // one is waiting already, and will see this change too
+		default: // the pending sync will see this change too
 		}
 	}
-	factory := informers.NewSharedInformerFactoryWithOptions(a.client, 0, informers.WithTransform(slimNode))
+	factory := informers.NewSharedInformerFactoryWithOptions(a.client, 0, informers.WithTransform(trimNode))
 	nodes := factory.Core().V1().Nodes()
 	if _, err := nodes.Informer().AddEventHandler(cache.ResourceEventHandlerFuncs{
 		AddFunc: func(any) { poke() },
@@ -106,7 +105,7 @@ func (a *Agent) Run(ctx context.Context, ready func(Network)) error {
 		return fmt.Errorf("watch nodes: %w", err)
 	}
 	if a.cfg.Mode != ModeNone {
-		// What was written before serves until the node's pod network is known again.
+		// Use the previous configuration until the node's pod network is known again.
 		if err := a.applyConflist(); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return err
 		}
@@ -127,19 +126,19 @@ func (a *Agent) Run(ctx context.Context, ready func(Network)) error {
 	return group.Wait()
 }
 
-// loop reconciles on every trigger, and now and then without one.
+// loop reconciles on every trigger, and periodically.
 func (a *Agent) loop(ctx context.Context, nodes listers.NodeLister, trigger <-chan struct{}, ready func(Network)) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	started, told := time.Now(), ""
+	started, lastMessage := time.Now(), ""
 	warned, pending := false, false
-	var said Network
+	var reported Network
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-trigger:
-			if !pending { // not again: a steady stream of changes must not put it off for ever
+			if !pending { // a steady stream of changes must not delay the sync forever
 				timer.Reset(settle)
 			}
 			pending = true
@@ -152,10 +151,10 @@ func (a *Agent) loop(ctx context.Context, nodes listers.NodeLister, trigger <-ch
 		case errors.Is(err, errMoving):
 			timer.Reset(retry)
 		case err != nil:
-			if told != err.Error() { // the same again every few seconds says nothing new
-				a.cfg.Log.Warn("pod network not as it should be, trying again", "err", err)
+			if lastMessage != err.Error() { // log a repeated error only once
+				a.cfg.Log.Warn("cannot configure the pod network, retrying", "err", err)
 			}
-			told = err.Error()
+			lastMessage = err.Error()
 			timer.Reset(retry)
 		case len(network.PodCIDRs) == 0:
 			if !warned && time.Since(started) > waitLong {
@@ -165,19 +164,19 @@ func (a *Agent) loop(ctx context.Context, nodes listers.NodeLister, trigger <-ch
 			timer.Reset(waitLong)
 			continue
 		default:
-			told = ""
+			lastMessage = ""
 			timer.Reset(resync)
 		}
-		if ready != nil && len(network.PodCIDRs) > 0 && !slices.Equal(network.PodCIDRs, said.PodCIDRs) {
+		if ready != nil && len(network.PodCIDRs) > 0 && !slices.Equal(network.PodCIDRs, reported.PodCIDRs) {
 			a.cfg.Log.Info("pod network ready", "podCIDRs", network.PodCIDRs, "gateways", network.Gateways)
 			ready(network)
-			said = network
+			reported = network
 		}
 	}
 }
 
-// reconcile makes host and plugin match the Nodes. The network it returns is
-// usable even when there is an error: then traffic does not get everywhere.
+// reconcile makes the host and the CNI configuration match the Nodes. The returned network is
+// usable even with an error, but then some destinations are unreachable.
 func (a *Agent) reconcile(ctx context.Context, nodes listers.NodeLister) (Network, error) {
 	list, err := nodes.List(labels.Everything())
 	if err != nil {
@@ -187,29 +186,29 @@ func (a *Agent) reconcile(ctx context.Context, nodes listers.NodeLister) (Networ
 	for _, n := range list {
 		peers = append(peers, peerOf(n))
 	}
-	claimed := a.claimNetworks(ctx, list, peers)
+	assignErr := a.assignPodCIDRs(ctx, list, peers)
 	networks := networksOf(peers, a.cfg.Mode)
 	a.networks.Store(&networks)
-	protects, unprotected := a.encrypt(ctx, peers)
-	plan := a.terrain(protects).plan(peers)
-	for _, c := range plan.clashes {
+	protects, encryptErr := a.encrypt(ctx, peers)
+	plan := a.planner(protects).plan(peers)
+	for _, c := range plan.conflicts {
 		if c.lost != a.cfg.NodeName {
-			a.cfg.Log.Warn("two nodes claim one pod network, the older has it until the younger takes another", "cidr", c.cidr, "winner", c.winner, "loser", c.lost)
+			a.cfg.Log.Warn("two nodes have the same pod network; the older keeps it and the younger will take another", "cidr", c.cidr, "winner", c.winner, "loser", c.lost)
 		}
 	}
 	if len(plan.own) == 0 {
-		return Network{}, claimed
+		return Network{}, assignErr
 	}
 	network := Network{PodCIDRs: plan.own}
 	if a.cfg.Mode == ModeNone {
-		network.Gateways = a.cfg.NodeIPs // there is no other address that is ours
+		network.Gateways = a.cfg.NodeIPs // Moot owns no other address in this mode
 		if !a.cleared {
 			if err := Cleanup(ctx, a.cfg); err != nil {
-				return network, errors.Join(claimed, err)
+				return network, errors.Join(assignErr, err)
 			}
 			a.cleared = true
 		}
-		return network, claimed
+		return network, assignErr
 	}
 	for _, cidr := range plan.own {
 		if err := host.Forward(cidr.Addr().Is6()); err != nil {
@@ -220,24 +219,23 @@ func (a *Agent) reconcile(ctx context.Context, nodes listers.NodeLister) (Networ
 	if err := setGateway(a.cfg.ClusterCIDRs, network.Gateways); err != nil {
 		return Network{}, err
 	}
-	// Not being able to reach other nodes' pods does not keep one's own from
-	// running.
+	// Local pods can run even if other nodes' pods are unreachable.
 	errs := []error{
-		claimed, unprotected, a.connect(plan), a.encryptNodeTraffic(ctx, plan.own, peers, protects),
-		host.Masquerade(plan.own, a.cfg.ClusterCIDRs), a.shield(ctx, plan.own), a.restorePorts(), a.openFirewall(ctx),
+		assignErr, encryptErr, a.connect(plan), a.encryptNodeTraffic(ctx, plan.own, peers, protects),
+		host.Masquerade(plan.own, a.cfg.ClusterCIDRs), a.blockMemberPort(ctx, plan.own), a.restorePorts(), a.openFirewall(ctx),
 	}
 	if err := a.writeConflist(plan); err != nil {
 		return Network{}, err
 	}
-	moved := a.remakePods(ctx, plan.own)
+	moved := a.evictStalePods(ctx, plan.own)
 	if err := errors.Join(errs...); err != nil {
 		return network, err
 	}
 	return network, moved
 }
 
-// Networks tells for each node where it and its pods have their addresses, as
-// far as that is known yet. What it returns must not be changed.
+// Networks returns the known addresses and pod networks of each node. The caller must not modify
+// the result.
 func (a *Agent) Networks() map[string][]netip.Prefix {
 	if networks := a.networks.Load(); networks != nil {
 		return *networks
@@ -245,11 +243,12 @@ func (a *Agent) Networks() map[string][]netip.Prefix {
 	return nil
 }
 
-// Encrypted tells to whose pods this node encrypts; nil if it does not, or not yet.
+// Encrypted reports the state of encryption to other nodes. It is nil if encryption is off or has
+// not started yet.
 func (a *Agent) Encrypted() *Encrypted { return a.encryptor.report.Load() }
 
-// shield keeps pods from the port by which members exchange the cluster's state.
-func (a *Agent) shield(ctx context.Context, own []netip.Prefix) error {
+// blockMemberPort blocks pods from the port on which members exchange the cluster's state.
+func (a *Agent) blockMemberPort(ctx context.Context, own []netip.Prefix) error {
 	if a.cfg.Members == nil {
 		return nil
 	}
@@ -264,11 +263,11 @@ func (a *Agent) shield(ctx context.Context, own []netip.Prefix) error {
 			port = int(m.Port.Port())
 		}
 	}
-	return host.Shield(own, a.cfg.ClusterCIDRs, port, ports)
+	return host.BlockMemberPorts(own, a.cfg.ClusterCIDRs, port, ports)
 }
 
-// encrypt says for each node whether packets to its pods are encrypted. While that cannot
-// be told, all stays as it is.
+// encrypt returns for each node whether packets to its pods are encrypted. While that is undecided,
+// the existing routes stay.
 func (a *Agent) encrypt(ctx context.Context, nodes []peer) (map[string]protection, error) {
 	if !a.cfg.encrypts() {
 		return nil, a.encryptor.device.Remove()
@@ -280,7 +279,7 @@ func (a *Agent) encrypt(ctx context.Context, nodes []peer) (map[string]protectio
 		a.warn("encryption", []string{"packets between pods of different nodes are not encrypted: " + err.Error()})
 		return nil, nil
 	case err != nil:
-		err = fmt.Errorf("encrypt what goes to other nodes: %w", err)
+		err = fmt.Errorf("encrypt traffic to other nodes: %w", err)
 		a.warn("encryption", []string{err.Error()})
 	default:
 		a.warn("encryption", warningsOf(connections))
@@ -296,7 +295,7 @@ func (a *Agent) encrypt(ctx context.Context, nodes []peer) (map[string]protectio
 	return protects, err
 }
 
-// followMembers pokes when members come, go or change their keys.
+// followMembers calls poke when members join, leave or change their keys.
 func (a *Agent) followMembers(ctx context.Context, poke func()) error {
 	for {
 		select {
@@ -308,34 +307,34 @@ func (a *Agent) followMembers(ctx context.Context, poke func()) error {
 	}
 }
 
-func (a *Agent) terrain(protects map[string]protection) terrain {
-	return terrain{self: a.cfg.NodeName, mode: a.cfg.Mode, underlay6: a.cfg.local().Is6(), ways: a.way, protects: protects}
+func (a *Agent) planner(protects map[string]protection) planner {
+	return planner{self: a.cfg.NodeName, mode: a.cfg.Mode, underlay6: a.cfg.local().Is6(), paths: a.pathTo, protects: protects}
 }
 
-// way tells how another node is reached. While there is no way at all it is
-// what it was before: a cable that is pulled for a moment changes nothing.
-func (a *Agent) way(ip netip.Addr) way {
-	if w, known := wayTo(ip); known {
-		a.faraway[ip] = w
+// pathTo returns how another node is reached. While there is no route it returns the last known
+// path, so a briefly unplugged cable changes nothing.
+func (a *Agent) pathTo(ip netip.Addr) nodePath {
+	if w, known := lookUpPath(ip); known {
+		a.lastPaths[ip] = w
 	}
-	return a.faraway[ip]
+	return a.lastPaths[ip]
 }
 
-// connect makes overlay and routes what the plan says. The overlay is there
-// only while a node is reached through it.
+// connect applies the plan's overlay and routes. The overlay exists only while some node is reached
+// through it.
 func (a *Agent) connect(plan routePlan) error {
 	devices := encryptingDevice()
 	var errs []error
 	if len(plan.tunnels) == 0 {
-		a.guarded = ""
-		errs = append(errs, removeOverlay(), removeGuard())
+		a.filtered = ""
+		errs = append(errs, removeOverlay(), removeOverlayFilter())
 	} else {
 		mtu, err := a.cfg.linkMTU()
 		if err != nil {
 			return err
 		}
-		// Nothing is let in before it is known who may.
-		if err := a.guard(plan.members); err != nil {
+		// Install the filter before the overlay accepts packets.
+		if err := a.filterOverlay(plan.members); err != nil {
 			return err
 		}
 		o := overlay{local: a.cfg.local(), port: a.cfg.OverlayPort, mtu: mtu - overhead(a.cfg.local().Is6())}
@@ -352,15 +351,15 @@ func (a *Agent) connect(plan routePlan) error {
 	return errors.Join(append(errs, syncRoutes(mainTable, plan, devices))...)
 }
 
-func (a *Agent) guard(members []netip.Addr) error {
+func (a *Agent) filterOverlay(members []netip.Addr) error {
 	want := fmt.Sprint(members, a.cfg.OverlayPort)
-	if _, there, err := hasGuard(); err != nil || there && a.guarded == want {
+	if _, there, err := hasOverlayFilter(); err != nil || there && a.filtered == want {
 		return err
 	}
-	if err := syncGuard(members, a.cfg.OverlayPort); err != nil {
+	if err := syncOverlayFilter(members, a.cfg.OverlayPort); err != nil {
 		return err
 	}
-	a.guarded = want
+	a.filtered = want
 	return nil
 }
 
@@ -372,7 +371,7 @@ func (c *Config) linkMTU() (int, error) {
 	return mtuOf(c.local())
 }
 
-// podMTU is what pods' interfaces can have for their packets to get to all other nodes.
+// podMTU returns the largest MTU with which packets of pods reach all other nodes.
 func (a *Agent) podMTU(plan routePlan) (int, error) {
 	mtu, err := a.cfg.linkMTU()
 	least := mtu
@@ -385,9 +384,8 @@ func (a *Agent) podMTU(plan routePlan) (int, error) {
 	return least, err
 }
 
-// writeConflist configures the plugin. Packets of pods' interfaces fit through the
-// devices to other nodes; those that were made before there was one are told by the
-// kernel what fits, as any router tells it.
+// writeConflist configures the CNI plugin. New pods get an MTU that fits the interfaces to other
+// nodes. Older pods learn it through path MTU discovery.
 func (a *Agent) writeConflist(plan routePlan) error {
 	mtu, err := a.podMTU(plan)
 	if err != nil {
@@ -420,16 +418,15 @@ func (a *Agent) applyConflist() error {
 	return err
 }
 
-// watchRoutes pokes when routes come and go: the kernel drops those of an
-// interface that goes down, a restart of the host's network service takes the
-// gateway address, and with an interface that comes up a route that was refused
-// before may do.
+// watchRoutes calls poke when routes change. The kernel deletes the routes of an interface that
+// goes down, a restart of the host's network service removes the gateway address, and a route that
+// failed may work once an interface is up.
 func (a *Agent) watchRoutes(ctx context.Context, poke func()) error {
 	updates := make(chan netlink.RouteUpdate, 64)
 	err := netlink.RouteSubscribeWithOptions(updates, ctx.Done(), netlink.RouteSubscribeOptions{
 		ErrorCallback: func(err error) {
 			if ctx.Err() == nil {
-				a.cfg.Log.Warn("routing changes not seen, comparing periodically", "err", err)
+				a.cfg.Log.Warn("cannot watch routes, checking periodically instead", "err", err)
 			}
 		},
 	})
@@ -438,15 +435,15 @@ func (a *Agent) watchRoutes(ctx context.Context, poke func()) error {
 	}
 	for update := range updates { // closed when ctx ends
 		if update.Type == unix.RTM_DELROUTE || update.Protocol != routeProtocol {
-			poke() // anything but a route that we set
+			poke() // any change except a route that the agent added
 		}
 	}
 	<-ctx.Done()
 	return nil
 }
 
-// slimNode drops what the agent never reads before it is cached.
-func slimNode(obj any) (any, error) {
+// trimNode drops the fields that the agent never reads before the Node is cached.
+func trimNode(obj any) (any, error) {
 	if node, ok := obj.(*corev1.Node); ok {
 		own, ok := node.Annotations[cloudproviderapi.AnnotationAlphaProvidedIPAddr]
 		node.ManagedFields, node.Annotations, node.Labels = nil, nil, nil
@@ -468,11 +465,11 @@ func nodeChanged(before, after any) bool {
 		!slices.Equal(loadbalancer.NodeAddresses(b), loadbalancer.NodeAddresses(n))
 }
 
-// Cleanup takes back what an agent set on this host: routes, the overlay with
-// its table, the gateway address, firewall rules and the plugin's configuration.
-// Pods must be gone, or have another plugin's network.
+// Cleanup removes what an agent set up on this host: routes, the overlay and its filter, the
+// gateway address, firewall rules and the CNI configuration. Pods must be gone or use another CNI
+// plugin.
 func Cleanup(ctx context.Context, cfg Config) error {
-	errs := []error{syncRoutes(mainTable, routePlan{}, nil), routeNodes(nil), removeOverlay(), removeLink(WireGuardLink), removeGuard(), setGateway(cfg.ClusterCIDRs, nil), host.Clear(),
+	errs := []error{syncRoutes(mainTable, routePlan{}, nil), routeNodes(nil), removeOverlay(), removeLink(WireGuardLink), removeOverlayFilter(), setGateway(cfg.ClusterCIDRs, nil), host.Clear(),
 		firewall.Clear(ctx), cfg.emptyRuntimeConfDir("")}
 	if err := os.Remove(cfg.CNIConfFile); err != nil && !errors.Is(err, os.ErrNotExist) {
 		errs = append(errs, fmt.Errorf("remove CNI configuration: %w", err))

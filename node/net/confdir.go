@@ -12,10 +12,10 @@ import (
 	"github.com/containernetworking/cni/libcni"
 )
 
-// chooseConflist copies the pod network's configuration to the directory that the
-// container runtime reads. It would take the first file of the directory that all
-// plugins share, which may be an old plugin's. One that leads on to ours, as Multus
-// writes it, is taken. It returns the files that sort before ours and are not used.
+// chooseConflist copies the pod network's configuration to the directory that the container runtime
+// reads. In the shared directory the runtime would take the first file, which may belong to an old
+// plugin. A file that delegates to Moot's, as Multus writes it, is preferred. It returns the unused
+// files that sort before Moot's.
 func (c *Config) chooseConflist() (unused []string, err error) {
 	files, err := libcni.ConfFiles(filepath.Dir(c.CNIConfFile), []string{".conf", ".conflist", ".json"})
 	if err != nil {
@@ -27,7 +27,7 @@ func (c *Config) chooseConflist() (unused []string, err error) {
 		if filepath.Base(file) >= filepath.Base(c.CNIConfFile) {
 			break
 		}
-		if chosen == c.CNIConfFile && leadsTo(file, c.CNIConfFile) {
+		if chosen == c.CNIConfFile && refersTo(file, c.CNIConfFile) {
 			chosen = file
 		} else {
 			unused = append(unused, file)
@@ -47,9 +47,9 @@ func (c *Config) chooseConflist() (unused []string, err error) {
 	return unused, c.emptyRuntimeConfDir(copied)
 }
 
-// ReserveConflist keeps a container runtime that reads the directory which all plugins share
-// from giving pods another network before this node knows its own: the plugin refuses pods
-// until then.
+// ReserveConflist writes a placeholder configuration, with which the plugin refuses pods. It stops
+// a container runtime that reads the shared directory from giving pods another network before this
+// node knows its own.
 func (c *Config) ReserveConflist() error {
 	if _, err := os.Stat(c.CNIConfFile); !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -64,14 +64,13 @@ func (c *Config) ReserveConflist() error {
 	return nil
 }
 
-// sharesConfDir tells whether the container runtime reads the directory that all
-// plugins share.
+// sharesConfDir reports whether the container runtime reads the directory that all plugins share.
 func (c *Config) sharesConfDir() bool { return c.RuntimeConfDir == filepath.Dir(c.CNIConfFile) }
 
 // emptyRuntimeConfDir removes all configurations but one.
 func (c *Config) emptyRuntimeConfDir(except string) error {
 	if c.sharesConfDir() {
-		return nil // others' files are in it
+		return nil // it contains files of other programs
 	}
 	files, err := libcni.ConfFiles(c.RuntimeConfDir, []string{".conf", ".conflist", ".json"})
 	errs := []error{err}
@@ -86,8 +85,8 @@ func (c *Config) emptyRuntimeConfDir(except string) error {
 	return nil
 }
 
-// leadsTo tells whether a configuration names our plugin or our file anywhere.
-func leadsTo(file, ours string) bool {
+// refersTo reports whether a configuration mentions Moot's plugin or file anywhere.
+func refersTo(file, ours string) bool {
 	data, err := os.ReadFile(file)
 	var content any
 	if err != nil || json.Unmarshal(data, &content) != nil {

@@ -104,7 +104,7 @@ func TestReserveConflist(t *testing.T) {
 	if err := cfg.ReserveConflist(); err != nil {
 		t.Fatal(err)
 	}
-	if !leadsTo(cfg.CNIConfFile, cfg.CNIConfFile) || len(ConfiguredClusters(cfg.CNIConfFile)) > 0 {
+	if !refersTo(cfg.CNIConfFile, cfg.CNIConfFile) || len(ConfiguredClusters(cfg.CNIConfFile)) > 0 {
 		t.Error("the file does not keep pods waiting for this node's network")
 	}
 	if err := os.WriteFile(cfg.CNIConfFile, []byte("known"), 0o600); err != nil {

@@ -12,45 +12,44 @@ import (
 	"github.com/containernetworking/cni/libcni"
 )
 
-// Config is what a node's network agent is told. Start from [DefaultConfig].
+// Config configures a node's network agent. Start from [DefaultConfig].
 type Config struct {
 	NodeName     string
-	NodeIPs      []netip.Addr   // this node's addresses among the nodes, at most one per family
+	NodeIPs      []netip.Addr   // this node's addresses, at most one per family
 	ClusterCIDRs []netip.Prefix // all pods of the cluster, at most one per family
 	Kubeconfig   string         // of a client that may change Nodes, evict pods and record Events
 	Mode         Mode
 	OverlayPort  int    // UDP port of the overlay, the same on all nodes
 	CNIConfFile  string // written once the node's pod network is known
-	// RuntimeConfDir is what the container runtime reads: a directory of its own,
-	// which gets a copy, or that of CNIConfFile, of which the runtime takes the first
-	// file by name.
+	// RuntimeConfDir is the directory that the container runtime reads. It is either a separate
+	// directory, which gets a copy of CNIConfFile, or the directory of CNIConfFile, where the
+	// runtime takes the first file by name.
 	RuntimeConfDir string
-	CNIDataDir     string // where the plugin keeps which pod has which address
-	PolicySocket   string // where the plugin asks whether a pod's policies hold; empty: nobody answers
-	CNICacheDir    string // where the container runtime notes what it asked plugins for
+	CNIDataDir     string // where the plugin records the addresses of pods
+	PolicySocket   string // where the plugin waits for a pod's NetworkPolicies; empty to skip that
+	CNICacheDir    string // where the container runtime caches its CNI requests and results
 	MTU            int    // of pods' interfaces; 0 takes it from the interface of the node's address
 
-	// Encryption needs Members, who is in the cluster and with what key.
+	// Encryption needs Members, which lists the members and their keys.
 	Encryption     Encryption
 	EncryptionPort int
 	Members        func(context.Context) ([]Member, error)
 	MembersChanged <-chan struct{}
-	KeyDir         string // has this node's key, and which others were reached
-	Helper         string // program that encrypts where the kernel cannot
-	EncryptionLog  string // of that program
+	KeyDir         string // holds this node's key and the list of nodes reached with encryption
+	Helper         string // binary that runs WireGuard if the kernel lacks it
+	EncryptionLog  string // log file of that binary
 
 	// APIPort is where the node's API server listens, which pods need.
 	APIPort int
-	// Warn, which may be nil, is told all that the administrator should look at,
-	// each time that changes.
+	// Warn receives all current warnings for the administrator whenever they change. It may be nil.
 	Warn func([]string)
 
-	// Number is the node's number in the cluster, from 1 on. Which part of
-	// ClusterCIDRs the node takes follows from it.
+	// Number returns the node's number in the cluster, counting from 1. It selects the node's
+	// subnet of ClusterCIDRs.
 	Number func() int
-	// Replace changes the pod networks of this node's Node from what they are
-	// to others, which the API does not allow. It must not when they are not
-	// what was expected, and may return an error then.
+	// Replace changes the pod networks of this node's Node, which the API does not allow. If the
+	// current networks differ from the argument from, it must change nothing and may return an
+	// error.
 	Replace func(ctx context.Context, from, to []string) error
 
 	Log *slog.Logger
@@ -73,10 +72,10 @@ func DefaultConfig() Config {
 	}
 }
 
-// DefaultOverlayPort is where Linux's VXLAN has always listened.
+// DefaultOverlayPort is Linux's default port for VXLAN.
 const DefaultOverlayPort = 8472
 
-// Validate says what is wrong with the settings, all of it at once.
+// Validate returns all errors in the configuration.
 func (c *Config) Validate() error {
 	var errs []error
 	add := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -94,7 +93,7 @@ func (c *Config) Validate() error {
 			add("cluster CIDR %s: not a network address with room for nodes", p)
 		}
 		if slices.ContainsFunc(c.ClusterCIDRs[:i], func(o netip.Prefix) bool { return o.Addr().Is6() == p.Addr().Is6() }) {
-			add("cluster CIDR %s: a second one of its family", p)
+			add("cluster CIDR %s: only one per address family is allowed", p)
 		}
 	}
 	for _, path := range []string{c.Kubeconfig, c.CNIConfFile, c.RuntimeConfDir, c.CNIDataDir, c.CNICacheDir} {
@@ -109,10 +108,10 @@ func (c *Config) Validate() error {
 		add("overlay port %d: out of range", c.OverlayPort)
 	}
 	if c.encrypts() && (c.Members == nil || !filepath.IsAbs(c.KeyDir) || !filepath.IsAbs(c.Helper) || !filepath.IsAbs(c.EncryptionLog)) {
-		add("encryption: members, key directory, helper program or log file: not set")
+		add("encryption: members, key directory, helper binary or log file: not set")
 	}
 	if c.encrypts() && (c.EncryptionPort < 1 || c.EncryptionPort > 65535 || c.EncryptionPort == c.OverlayPort) {
-		add("encryption port %d: out of range, or the overlay's", c.EncryptionPort)
+		add("encryption port %d: out of range, or the same as the overlay port", c.EncryptionPort)
 	}
 	if c.APIPort < 1 || c.APIPort > 65535 {
 		add("API port %d: out of range", c.APIPort)
@@ -128,8 +127,8 @@ func (c *Config) Validate() error {
 
 func (c *Config) encrypts() bool { return c.Encryption.On() && c.Mode != ModeNone }
 
-// local is this node's end of the overlay: its address of the family that the
-// first cluster CIDR has, or whichever it has.
+// local returns this node's end of the overlay: its address in the family of the first cluster
+// CIDR, or else its first address.
 func (c *Config) local() netip.Addr {
 	if a, ok := ofFamily(c.NodeIPs, c.ClusterCIDRs[0].Addr().Is6()); ok {
 		return a

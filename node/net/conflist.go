@@ -14,14 +14,13 @@ import (
 	"github.com/mootkube/moot/node/atomicfile"
 )
 
-// What the network and its plugin are called in CNI's terms, and the version of
-// these.
+// The CNI names of the network and its plugin, and the CNI version.
 const (
 	networkName = "moot"
 	pluginType  = "moot"
 	cniVersion  = "1.1.0"
-	// oldCNIVersion is what all container runtimes know; containerd before 2.0 takes
-	// no later one.
+	// oldCNIVersion works with all container runtimes. containerd before 2.0 accepts no later
+	// version.
 	oldCNIVersion = "1.0.0"
 )
 
@@ -68,9 +67,8 @@ func buildConflist(version string, podCIDRs, cluster []netip.Prefix, mtu int, da
 	return append(raw, '\n'), nil
 }
 
-// replaceFile makes path hold data, all of it or what was there before, and
-// leaves a file that holds it already alone: the container runtime reloads on
-// every write.
+// replaceFile replaces path atomically. It skips the write if the content is the same, because the
+// container runtime reloads on every write.
 func replaceFile(path string, data []byte) error {
 	have, err := os.ReadFile(path)
 	if err == nil && bytes.Equal(have, data) {
@@ -83,9 +81,9 @@ func replaceFile(path string, data []byte) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	// The runtime watches the directory, loads it anew when a file there is
-	// written or renamed, and complains when there is nothing to load. So the
-	// content is written elsewhere, and the last rename is within the directory.
+	// The runtime watches the directory. It reloads when a file there is written or renamed, and
+	// logs an error if there is nothing to load. So write the content elsewhere, and do the last
+	// rename within the directory.
 	hidden := filepath.Join(dir, ".moot-cni")
 	err = atomicfile.CopyVia(filepath.Dir(dir), hidden, bytes.NewReader(data), 0o644)
 	if errors.Is(err, syscall.EXDEV) {

@@ -6,34 +6,33 @@ import (
 	"path/filepath"
 )
 
-// WireGuardLink is the name of the device that encrypts.
+// WireGuardLink is the name of the WireGuard interface.
 const WireGuardLink = "moot-wireguard"
 
-// Links are the names of the devices that lead to pods of other nodes.
+// Links returns the names of the interfaces that carry traffic to pods of other nodes.
 func Links() []string { return []string{OverlayLink, WireGuardLink} }
 
-// DefaultEncryptionPort is where nodes take encrypted packets.
+// DefaultEncryptionPort is the UDP port on which nodes receive encrypted packets.
 const DefaultEncryptionPort = 7444
 
-// Encryption says which packets between nodes are encrypted. It is a
-// flag's value.
+// Encryption selects which packets between nodes are encrypted. It is a flag value.
 type Encryption string
 
 // The values of [Encryption].
 const (
 	EncryptAuto Encryption = "auto" // [EncryptPods], but on an upgraded node only between pods
-	EncryptPods Encryption = "pods" // those of pods, also to the nodes' own addresses
-	EncryptAll  Encryption = "all"  // also those of the hosts
+	EncryptPods Encryption = "pods" // packets of pods, including those to the nodes' own addresses
+	EncryptAll  Encryption = "all"  // also packets of the hosts
 	EncryptNone Encryption = "none"
 )
 
-// String is the value as it is written.
+// String returns the value's name.
 func (e *Encryption) String() string { return string(*e) }
 
 // Type names the values of the flag.
 func (e *Encryption) Type() string { return "auto|pods|all|none" }
 
-// Set reads a value.
+// Set parses a value.
 func (e *Encryption) Set(s string) error {
 	switch v := Encryption(s); v {
 	case EncryptAuto, EncryptPods, EncryptAll, EncryptNone:
@@ -47,26 +46,26 @@ func (e *Encryption) Set(s string) error {
 // On reports whether anything is encrypted.
 func (e *Encryption) On() bool { return *e == EncryptAuto || *e == EncryptPods || *e == EncryptAll }
 
-// Member is what nodes know of each other to encrypt.
+// Member is what a node must know about another to encrypt traffic to it.
 type Member struct {
 	Name     string
-	Machine  string         // another one by the same name has another
-	Key      string         // public; empty: it does not encrypt
-	Endpoint netip.AddrPort // where it takes encrypted packets
-	Port     netip.AddrPort // where members take each other's connections, and pods have no business
+	Machine  string         // differs between two machines that use the same name
+	Key      string         // public key; empty if the member does not encrypt
+	Endpoint netip.AddrPort // where it receives encrypted packets
+	Port     netip.AddrPort // where it accepts connections from members; closed to pods
 	Alive    bool
 
-	NodeTraffic bool // it takes encrypted connections to its own addresses, and opens such
+	NodeTraffic bool // it accepts and opens encrypted connections between nodes' own addresses
 }
 
-// Encrypted is to whose pods this node encrypts, for people.
+// Encrypted is the state of encryption to other nodes, for status output.
 type Encrypted struct {
 	By    string            `json:"by"`              // kernel or process
-	Nodes []string          `json:"nodes"`           // whose pods get encrypted packets
-	Plain map[string]string `json:"plain,omitempty"` // other nodes, and why their pods get plain ones
+	Nodes []string          `json:"nodes"`           // nodes whose pods get encrypted packets
+	Plain map[string]string `json:"plain,omitempty"` // the other nodes, with the reason why packets are not encrypted
 
-	// PlainHosts are the nodes, maybe this one, that encrypt only between pods: connections from
-	// or to them at a node's own address are plain.
+	// PlainHosts lists the nodes, possibly including this one, that encrypt only between pods.
+	// Their connections from or to a node's own address are not encrypted.
 	PlainHosts []string `json:"plainHosts,omitempty"`
 }
 

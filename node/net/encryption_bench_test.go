@@ -10,7 +10,7 @@ import (
 // BenchmarkPodsOfTwoNodes sends by one TCP connection, there and back, between pods of nodes
 // on one link: a megabyte at a time, and a byte.
 func BenchmarkPodsOfTwoNodes(b *testing.B) {
-	ways := []struct {
+	paths := []struct {
 		name string
 		make func(testing.TB) *segments
 	}{
@@ -18,11 +18,11 @@ func BenchmarkPodsOfTwoNodes(b *testing.B) {
 		{"VXLAN", func(b testing.TB) *segments { return newSegments(b, ModeVXLAN) }},
 		{"WireGuard", newEncrypted},
 	}
-	for _, way := range ways {
-		b.Run(way.name, func(b *testing.B) {
-			s := way.make(b)
+	for _, nodePath := range paths {
+		b.Run(nodePath.name, func(b *testing.B) {
+			s := nodePath.make(b)
 			s.listen("p3")
-			if way.name == "WireGuard" {
+			if nodePath.name == "WireGuard" {
 				s.settle(encrypted)
 			} else {
 				s.connect()

@@ -29,32 +29,32 @@ const (
 )
 
 const (
-	// waitForContact is how long a node is waited for that was never reached by encrypted
-	// packets before its pods get plain ones.
-	waitForContact = 5 * time.Second
-	lookForContact = 500 * time.Millisecond
+	// waitForContact is how long to wait for the first handshake with a node before its pods get
+	// unencrypted packets.
+	waitForContact      = 5 * time.Second
+	contactPollInterval = 500 * time.Millisecond
 )
 
-// encryptor keeps this node's end of the encrypted connections, and decides to whose pods
-// packets are encrypted. Once a machine was reached it stays at that: else it would be
-// enough to block a port to read everything.
+// encryptor maintains this node's WireGuard interface and decides which nodes get encrypted
+// packets. After the first handshake with a machine it never falls back to plain text. Otherwise an
+// attacker could block a port and read everything.
 type encryptor struct {
 	cfg    *Config
 	device wireguard.Device
 
-	reached map[string]bool      // machines, as the file has them; nil: not read yet
-	unsaved bool                 // the file lacks some
-	since   map[string]time.Time // when each that was not reached was first looked for
-	path    int                  // the lowest MTU on the way to any node; 0: not known
+	reached map[string]bool      // machines that ever completed a handshake; nil until the file is read
+	unsaved bool                 // reached has changes that are not in the file
+	since   map[string]time.Time // when the wait for each other machine began
+	path    int                  // the lowest path MTU to any node; 0 if unknown
 
 	missing atomic.Pointer[missing]
 	report  atomic.Pointer[Encrypted]
 }
 
-// missing is whom the encryptor waits for.
+// missing lists the peers whose handshake the encryptor waits for.
 type missing struct {
 	keys  []wireguard.Key
-	until time.Time // not longer; zero: nothing waits for them
+	until time.Time // earliest deadline; zero if there is none
 }
 
 // connection is another node, and how it is connected to this one.
@@ -70,9 +70,9 @@ func newEncryptor(cfg *Config) *encryptor {
 	}}
 }
 
-// sync brings this node's end up to date, and says how it is connected to the others. With an
-// error it has connections, too, unless it is not known who the others are: machines that were
-// reached before still get no plain packets.
+// sync updates the WireGuard interface and returns the state of each connection. It returns
+// connections even with an error, unless the members are unknown, so that machines reached before
+// never get unencrypted packets.
 func (e *encryptor) sync(ctx context.Context, nodes []peer) ([]connection, error) {
 	members, err := e.cfg.Members(ctx)
 	if err != nil {
@@ -90,7 +90,8 @@ func (e *encryptor) sync(ctx context.Context, nodes []peer) ([]connection, error
 	return all, err
 }
 
-// setUp has the device know the other members. It returns what encrypts, and who was heard.
+// setUp configures the other members as peers. It returns the implementation (kernel or process)
+// and the last handshakes.
 func (e *encryptor) setUp(members []Member, nodes []peer) (by string, contact wireguard.Contact, err error) {
 	key, err := wireguard.LoadKey(KeyFile(e.cfg.KeyDir))
 	if err != nil {
@@ -100,22 +101,22 @@ func (e *encryptor) setUp(members []Member, nodes []peer) (by string, contact wi
 	if err != nil {
 		return "", nil, err
 	}
-	held, _ := holdingsOf(nodes)
-	if err := e.prepare(device, held, members); err != nil {
+	assigned, _ := assignmentsOf(nodes)
+	if err := e.prepare(device, assigned, members); err != nil {
 		return "", nil, err
 	}
 	by = "process"
 	if wireguard.ByKernel(device) {
 		by = "kernel"
 	}
-	contact, err = e.device.Sync(key, e.cfg.EncryptionPort, e.peers(members, nodes, held))
+	contact, err = e.device.Sync(key, e.cfg.EncryptionPort, e.peers(members, nodes, assigned))
 	return by, contact, err
 }
 
-// prepare sets the device up as the overlay's is.
-func (e *encryptor) prepare(device netlink.Link, held []holding, members []Member) error {
+// prepare sets the interface's MTU, filter and addresses, like those of the overlay.
+func (e *encryptor) prepare(device netlink.Link, assigned []assignment, members []Member) error {
 	var gateways []netip.Addr
-	for _, h := range held {
+	for _, h := range assigned {
 		if h.owner.name == e.cfg.NodeName {
 			gateways = append(gateways, gatewayOf(h.cidr))
 		}
@@ -127,8 +128,9 @@ func (e *encryptor) prepare(device netlink.Link, held []holding, members []Membe
 	return errors.Join(setMTU(device, mtu), setLooseFilter(WireGuardLink), setAddresses(device, gateways), setUp(device))
 }
 
-// mtu is what fits into encrypted packets on the way to every node. The kernel learns of
-// narrow ways, by PPPoE for one, from the members' other connections, and forgets them.
+// mtu returns the largest payload that fits into an encrypted packet to every node. The kernel
+// learns low path MTUs (PPPoE, for example) from the members' other connections but forgets them
+// again, so the lowest is remembered here.
 func (e *encryptor) mtu(members []Member) (int, error) {
 	least, err := e.cfg.linkMTU()
 	if err != nil {
@@ -145,12 +147,12 @@ func (e *encryptor) mtu(members []Member) (int, error) {
 	}
 	mtu := e.path - encryptionOverhead(e.cfg.local().Is6())
 	if slices.ContainsFunc(e.cfg.ClusterCIDRs, func(p netip.Prefix) bool { return p.Addr().Is6() }) {
-		mtu = max(mtu, leastIPv6) // the encrypted packets are cut in two then
+		mtu = max(mtu, minIPv6MTU) // the encrypted packets are then fragmented
 	}
 	return mtu, nil
 }
 
-const leastIPv6 = 1280 // MTU with which the kernel has IPv6 on a device
+const minIPv6MTU = 1280 // the lowest MTU at which an interface has IPv6
 
 // encryptionOverhead is what encryption adds to a packet: its own header and checksum, and
 // the UDP and IP headers.
@@ -161,8 +163,9 @@ func encryptionOverhead(underlay6 bool) int {
 	return 32 + 8 + 20
 }
 
-// peers are the ends of the other members, with the pod networks behind them, and their own addresses.
-func (e *encryptor) peers(members []Member, nodes []peer, held []holding) []wireguard.Peer {
+// peers returns the WireGuard peers: the other members, with their pod networks and their own
+// addresses.
+func (e *encryptor) peers(members []Member, nodes []peer, assigned []assignment) []wireguard.Peer {
 	var out []wireguard.Peer
 	for _, m := range members {
 		key, ok := m.key()
@@ -178,7 +181,7 @@ func (e *encryptor) peers(members []Member, nodes []peer, held []holding) []wire
 				p.Networks = append(p.Networks, netip.PrefixFrom(a, a.BitLen()))
 			}
 		}
-		for _, h := range held {
+		for _, h := range assigned {
 			if h.owner.name == m.Name {
 				p.Networks = append(p.Networks, h.cidr)
 			}
@@ -193,7 +196,7 @@ func (m Member) key() (key wireguard.Key, ok bool) {
 	return key, err == nil
 }
 
-// judge decides for each other member.
+// judge decides for each other member whether packets to it are encrypted.
 func (e *encryptor) judge(members []Member, contact wireguard.Contact, now time.Time) (all []connection) {
 	waits := &missing{}
 	machines := map[string]bool{}
@@ -204,10 +207,10 @@ func (e *encryptor) judge(members []Member, contact wireguard.Contact, now time.
 		switch {
 		case m.Name == e.cfg.NodeName:
 			continue
-		case !encrypts: // says it itself, in the register
+		case !encrypts: // its member record has no key
 		case e.reached[m.Machine]:
 			l.protection = encrypted
-			if m.Alive && !l.heard { // with a new key, for instance: the warning ends when it answers
+			if m.Alive && !l.heard { // after a key change, for example; the warning ends when it answers
 				waits.keys = append(waits.keys, key)
 			}
 		case l.heard:
@@ -233,9 +236,9 @@ func (e *encryptor) judge(members []Member, contact wireguard.Contact, now time.
 	return all
 }
 
-// watch pokes when a node answers that was waited for, or when it is not any longer.
+// watch calls poke when an awaited node answers, or when the wait for it ends.
 func (e *encryptor) watch(ctx context.Context, poke func()) error {
-	tick := time.NewTicker(lookForContact)
+	tick := time.NewTicker(contactPollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -257,7 +260,7 @@ func (e *encryptor) watch(ctx context.Context, poke func()) error {
 	}
 }
 
-// trouble says what is wrong with a connection, if anything.
+// trouble describes the connection's problem. It is empty if there is none.
 func (l connection) trouble() string {
 	blocked := fmt.Sprintf("it does not answer at UDP %s; let this port pass all firewalls between the nodes", l.Endpoint)
 	switch {
@@ -292,7 +295,7 @@ func reportOf(by string, members []Member, all []connection) *Encrypted {
 	return out
 }
 
-// warningsOf tells of connections that do not work, or not as they should.
+// warningsOf returns a warning for each connection that is broken or not encrypted.
 func warningsOf(all []connection) (lines []string) {
 	for _, l := range all {
 		switch why := l.trouble(); {
@@ -321,7 +324,7 @@ func (e *encryptor) load() error {
 		err = json.Unmarshal(data, &reached)
 	}
 	if err != nil {
-		return fmt.Errorf("read which nodes encrypt, from %s: %w; delete it, and it is found out again", e.file(), err)
+		return fmt.Errorf("read which nodes encrypt, from %s: %w; delete the file, and Moot detects them again", e.file(), err)
 	}
 	e.reached = reached
 	return nil
@@ -333,7 +336,7 @@ func (e *encryptor) save() error {
 		err = wireguard.WriteFile(e.file(), data)
 	}
 	if err != nil {
-		return fmt.Errorf("note which nodes encrypt: %w", err)
+		return fmt.Errorf("record which nodes encrypt: %w", err)
 	}
 	e.unsaved = false
 	return nil

@@ -11,7 +11,8 @@ func (c *Config) pods() firewall.Pods {
 	return firewall.Pods{Networks: c.ClusterCIDRs, APIPort: c.APIPort}
 }
 
-// openFirewall lets pods pass the host's firewall, and warns of what it cannot open.
+// openFirewall allows pod traffic in the host's firewall, and warns about chains that it cannot
+// change.
 func (a *Agent) openFirewall(ctx context.Context) error {
 	found, err := firewall.Find(ctx, a.cfg.pods())
 	var closed []string

@@ -76,7 +76,7 @@ func TestFirewalls(t *testing.T) {
 			if !isolated(t) {
 				return
 			}
-			works, said := startPods(t)
+			works, reported := startPods(t)
 			eventually(t, "an open host", works)
 			before := run(t, "nft", "list", "ruleset")
 			load(t, rules) // the firewall comes after the node
@@ -84,7 +84,7 @@ func TestFirewalls(t *testing.T) {
 			if after := run(t, "nft", "list", "ruleset"); name == "Open" && after != before {
 				t.Errorf("rules on an open host:\n%s", after)
 			}
-			if lines := said(); len(lines) > 0 {
+			if lines := reported(); len(lines) > 0 {
 				t.Errorf("warnings though all works: %q", lines)
 			}
 		})
@@ -97,7 +97,7 @@ func TestFirewallOfAnOwner(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
-	works, said := startPods(t)
+	works, reported := startPods(t)
 	eventually(t, "an open host", works)
 	owner := exec.CommandContext(t.Context(), "nft", "-i")
 	commands, err := owner.StdinPipe()
@@ -108,19 +108,19 @@ func TestFirewallOfAnOwner(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = commands.Close(); _ = owner.Wait() }()
-	tell := func(lines string) {
+	recordEvent := func(lines string) {
 		t.Helper()
 		if _, err := io.WriteString(commands, lines); err != nil {
 			t.Fatal(err)
 		}
 	}
-	tell(`add table inet firewalld { flags owner; }
+	recordEvent(`add table inet firewalld { flags owner; }
 add chain inet firewalld filter_INPUT { type filter hook input priority filter + 10; }
 add rule inet firewalld filter_INPUT iifname lo accept
 add rule inet firewalld filter_INPUT reject with icmpx admin-prohibited
 `)
-	eventually(t, "a warning", func() bool { return len(said()) == 1 })
-	line := said()[0]
+	eventually(t, "a warning", func() bool { return len(reported()) == 1 })
+	line := reported()[0]
 	t.Log(line)
 	if !strings.Contains(line, "inet firewalld filter_INPUT") || !strings.Contains(line, "firewall-cmd --permanent --zone=trusted --add-source=10.42.0.0/16") {
 		t.Errorf("%q does not name the chain and the fix", line)
@@ -128,9 +128,9 @@ add rule inet firewalld filter_INPUT reject with icmpx admin-prohibited
 	if works() {
 		t.Error("this firewall blocks nothing, so this shows nothing")
 	}
-	tell("insert rule inet firewalld filter_INPUT ip saddr 10.42.0.0/16 accept\n")
+	recordEvent("insert rule inet firewalld filter_INPUT ip saddr 10.42.0.0/16 accept\n")
 	eventually(t, "pods after the fix", works)
-	eventually(t, "no warning", func() bool { return len(said()) == 0 })
+	eventually(t, "no warning", func() bool { return len(reported()) == 0 })
 }
 
 // TestFirewallCleanup holds that our rules in chains of others are taken back.
@@ -180,7 +180,7 @@ func TestFirewallCleanup(t *testing.T) {
 
 // startPods starts a node with two pods and DNS. works tells whether one of the
 // pods reaches DNS and the other, said what the agent says of the firewall.
-func startPods(t *testing.T) (works func() bool, said func() []string) {
+func startPods(t *testing.T) (works func() bool, reported func() []string) {
 	t.Helper()
 	pod := startPod(t, "asks", addr("10.42.0.7"))
 	startPod(t, "answers", addr("10.42.0.8"))
@@ -189,7 +189,7 @@ func startPods(t *testing.T) (works func() bool, said func() []string) {
 	startNode(t, func(c *Config) {
 		c.Warn = func(lines []string) { mu.Lock(); defer mu.Unlock(); blocked = lines }
 	})
-	said = func() []string { mu.Lock(); defer mu.Unlock(); return slices.Clone(blocked) }
+	reported = func() []string { mu.Lock(); defer mu.Unlock(); return slices.Clone(blocked) }
 	dns, err := stdnet.ListenPacket("udp", "10.42.0.1:53")
 	if err != nil {
 		t.Fatal(err)
@@ -214,7 +214,7 @@ func startPods(t *testing.T) (works func() bool, said func() []string) {
 				return nil
 			}) == nil
 	}
-	return works, said
+	return works, reported
 }
 
 // ask sends a datagram and waits for the answer.

@@ -12,10 +12,9 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// restorePorts opens the host ports of this node's pods again where another
-// program removed their rules. What was asked for, and which addresses a pod
-// has, is in what CNI's library notes for the container runtime, whichever
-// version of the plugin made the pod.
+// restorePorts restores the host port rules of this node's pods if another program removed them. It
+// reads the port mappings and pod addresses from the container runtime's CNI cache, so it works for
+// pods from any version of the plugin.
 func (a *Agent) restorePorts() error {
 	pods, unread := podsWithPorts(a.cfg.CNICacheDir)
 	opened, err := host.OpenPorts(pods...)
@@ -25,12 +24,12 @@ func (a *Agent) restorePorts() error {
 	return errors.Join(unread, err)
 }
 
-// podsWithPorts reads what the container runtime asked of our plugin.
+// podsWithPorts reads the pods with host ports from the CNI cache.
 func podsWithPorts(cacheDir string) ([]host.Pod, error) {
 	cache := libcni.NewCNIConfigWithCacheDir(nil, cacheDir, nil)
 	attached, err := cache.GetCachedAttachments("")
 	if err != nil {
-		return nil, fmt.Errorf("read what the container runtime notes of pods' networks: %w", err)
+		return nil, fmt.Errorf("read the container runtime's CNI cache: %w", err)
 	}
 	var pods []host.Pod
 	var errs []error
@@ -41,7 +40,7 @@ func podsWithPorts(cacheDir string) ([]host.Pod, error) {
 		}
 		p := host.Pod{Container: at.ContainerID, Interface: host.InterfaceName(at.ContainerID, at.IfName)}
 		if !host.InterfaceExists(p.Interface) {
-			continue // notes outlive the pods that a power cut ended
+			continue // cache entries survive a power cut
 		}
 		err := remarshal(asked, &p.Ports)
 		for _, m := range p.Ports {
@@ -75,7 +74,7 @@ func addressesOf(cache *libcni.CNIConfig, at *libcni.NetworkAttachment) ([]host.
 		ip, ok := netip.AddrFromSlice(c.Address.IP)
 		gateway, has := netip.AddrFromSlice(c.Gateway)
 		if !ok || !has {
-			return nil, fmt.Errorf("address %s or gateway %s is none", c.Address.IP, c.Gateway)
+			return nil, fmt.Errorf("invalid address %s or gateway %s", c.Address.IP, c.Gateway)
 		}
 		addresses = append(addresses, host.PodAddress{IP: ip.Unmap(), Gateway: gateway.Unmap()})
 	}

@@ -33,7 +33,8 @@ func setUp(link netlink.Link) error {
 	return nil
 }
 
-// setLooseFilter lets packets in that the node itself would send back by another device.
+// setLooseFilter sets rp_filter to loose, which accepts packets whose reply would leave by another
+// interface.
 func setLooseFilter(name string) error {
 	path := "/proc/sys/net/ipv4/conf/" + name + "/rp_filter"
 	if err := os.WriteFile(path, []byte("2"), 0); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -42,23 +43,22 @@ func setLooseFilter(name string) error {
 	return nil
 }
 
-// setAddresses gives a device to other nodes the gateways' addresses, and no others. On
-// one without an address the kernel's filter of sources is strict, however it is set,
-// and what is sent on by it for clients of Services would have no source that
-// leads back to it.
+// setAddresses gives an interface to other nodes exactly the gateway addresses. Without an address,
+// the kernel's reverse path filter is strict whatever its setting, and forwarded Service traffic
+// would have no source address that routes back to the interface.
 func setAddresses(link netlink.Link, gateways []netip.Addr) error {
 	name := link.Attrs().Name
 	have, err := netlink.AddrList(link, netlink.FAMILY_ALL)
 	if err != nil {
 		return fmt.Errorf("list addresses of %s: %w", name, err)
 	}
-	held := map[netip.Addr]bool{}
+	assigned := map[netip.Addr]bool{}
 	for _, a := range have {
 		ip, _ := netip.AddrFromSlice(a.IP)
-		held[ip.Unmap()] = true
+		assigned[ip.Unmap()] = true
 	}
 	for _, ip := range gateways {
-		if held[ip] {
+		if assigned[ip] {
 			continue
 		}
 		addr := &netlink.Addr{IPNet: ipNet(netip.PrefixFrom(ip, ip.BitLen()))}
@@ -69,7 +69,7 @@ func setAddresses(link netlink.Link, gateways []netip.Addr) error {
 			return fmt.Errorf("add address %s to %s: %w", ip, name, err)
 		}
 	}
-	for _, a := range have { // after the new ones: with its last a device loses its routes
+	for _, a := range have { // remove last: an interface without addresses loses its routes
 		ip, ok := netip.AddrFromSlice(a.IP)
 		ip = ip.Unmap()
 		if !ok || ip.IsLinkLocalUnicast() || slices.Contains(gateways, ip) {

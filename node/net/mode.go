@@ -11,16 +11,16 @@ type Mode string
 const (
 	ModeAuto  Mode = "auto"  // by plain routes where nodes share a link, else by VXLAN
 	ModeVXLAN Mode = "vxlan" // always by VXLAN
-	ModeNone  Mode = "none"  // somebody else's business, and the CNI plugin as well
+	ModeNone  Mode = "none"  // other software provides routes and the CNI plugin
 )
 
-// String is the mode as it is written.
+// String returns the mode's name.
 func (m *Mode) String() string { return string(*m) }
 
 // Type names the values of the flag.
 func (m *Mode) Type() string { return "auto|vxlan|none" }
 
-// Set reads a mode.
+// Set parses a mode.
 func (m *Mode) Set(s string) error {
 	switch v := Mode(s); v {
 	case ModeAuto, ModeVXLAN, ModeNone:

@@ -14,15 +14,15 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// Packets with [host.TunnelMark] are routed by a table of their own, in which the other
-// nodes' addresses lead to the device that encrypts.
+// Packets with [host.TunnelMark] use a separate routing table, which sends the other nodes'
+// addresses to the WireGuard interface.
 const (
 	nodeTable    = 7444
 	rulePriority = 77 // before the rules of VPNs, which may carry the nodes' addresses
 )
 
-// encryptNodeTraffic has connections to the own addresses of other nodes encrypted: those of
-// pods, and with [EncryptAll] those of the host.
+// encryptNodeTraffic encrypts connections to other nodes' own addresses: those from pods, and with
+// [EncryptAll] also those from the host.
 func (a *Agent) encryptNodeTraffic(ctx context.Context, own []netip.Prefix, nodes []peer, protects map[string]protection) error {
 	var members []Member
 	if a.cfg.encrypts() {
@@ -36,7 +36,7 @@ func (a *Agent) encryptNodeTraffic(ctx context.Context, own []netip.Prefix, node
 		return err
 	}
 	takesPart := slices.ContainsFunc(members, func(m Member) bool { return m.Name == a.cfg.NodeName && m.NodeTraffic })
-	// Members must reach each other without the device, to learn each other's keys.
+	// Members must reach each other without WireGuard, to learn each other's keys.
 	except := []int{a.cfg.APIPort, a.cfg.OverlayPort, firewall.KubeletPort}
 	var addrs []netip.Addr
 	for _, m := range members {
@@ -71,7 +71,7 @@ func (a *Agent) encryptNodeTraffic(ctx context.Context, own []netip.Prefix, node
 	return err
 }
 
-// routeNodes leads marked packets for these addresses, and no others, to the device.
+// routeNodes routes marked packets for exactly these addresses to the WireGuard interface.
 func routeNodes(addrs []netip.Addr) error {
 	plan := routePlan{routes: map[netip.Prefix]hop{}}
 	for _, a := range addrs {

@@ -14,24 +14,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// OverlayLink is the name of the overlay's device.
+// OverlayLink is the name of the VXLAN interface.
 const OverlayLink = "moot-vxlan"
 
-// overlayVNI is the overlay's network identifier. It need not differ from
-// another cluster's: what does not come from a member is dropped.
+// overlayVNI is the VXLAN network identifier. It need not differ between clusters, because packets
+// from non-members are dropped.
 const overlayVNI = 7443
 
-// overlay is what the overlay's device should be.
+// overlay is the desired configuration of the VXLAN interface.
 type overlay struct {
-	local    netip.Addr // of the node, outside
+	local    netip.Addr // the node's address
 	port     int        // UDP
 	mtu      int
 	gateways []netip.Addr // of the node's pod networks
 }
 
-// sync makes the device and its neighbours as wanted, and returns the device's
-// index. It starts over when the device is not what it should be: routes
-// through it go with it and are set again by who calls.
+// sync configures the interface and its neighbours, and returns its index. It recreates an
+// interface with the wrong settings. That deletes its routes, which the caller must set again.
 func (o overlay) sync(tunnels map[netip.Addr]tunnel) (int, error) {
 	link, err := o.ensure()
 	if err != nil {
@@ -54,23 +53,23 @@ func (o overlay) ensure() (netlink.Link, error) {
 		have = nil
 	}
 	if have == nil {
-		// Nothing is learned from packets: who is where follows from the Nodes.
+		// Learning is off: all forwarding entries follow from the Nodes.
 		link := &netlink.Vxlan{
 			LinkAttrs: netlink.LinkAttrs{Name: OverlayLink, HardwareAddr: mac, MTU: o.mtu},
 			VxlanId:   overlayVNI, SrcAddr: o.local.AsSlice(), Port: o.port, Learning: false,
 		}
 		if err := netlink.LinkAdd(link); err != nil {
-			return nil, fmt.Errorf("add overlay device: %w", err)
+			return nil, fmt.Errorf("add overlay interface: %w", err)
 		}
 		if have, err = overlayLink(); err != nil || have == nil {
-			return nil, errors.Join(fmt.Errorf("find overlay device %s", OverlayLink), err)
+			return nil, errors.Join(fmt.Errorf("find overlay interface %s", OverlayLink), err)
 		}
 	}
 	if err := setMTU(have, o.mtu); err != nil {
 		return nil, err
 	}
-	// Two nodes may see the way between them differently while one learns that
-	// the other moved: an answer may come in here that left by a link.
+	// After a node has moved, two nodes may briefly disagree on the path between them. The reply to
+	// a packet that was sent directly may then arrive here.
 	if err := setLooseFilter(OverlayLink); err != nil {
 		return nil, err
 	}
@@ -86,32 +85,31 @@ func (o overlay) is(link netlink.Link, mac stdnet.HardwareAddr) bool {
 		v.SrcAddr.Equal(o.local.AsSlice()) && bytes.Equal(v.HardwareAddr, mac)
 }
 
-// overlayLink returns nil when there is no device.
+// overlayLink returns nil if the interface does not exist.
 func overlayLink() (netlink.Link, error) {
 	link, err := netlink.LinkByName(OverlayLink)
 	if _, missing := errors.AsType[netlink.LinkNotFoundError](err); missing {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("find overlay device: %w", err)
+		return nil, fmt.Errorf("find overlay interface: %w", err)
 	}
 	return link, nil
 }
 
-// removeOverlay takes the device away, with its routes, neighbours and
-// forwarding entries.
+// removeOverlay removes the interface with its routes, neighbours and forwarding entries.
 func removeOverlay() error {
 	link, err := overlayLink()
 	if err != nil || link == nil {
 		return err
 	}
 	if err := netlink.LinkDel(link); err != nil {
-		return fmt.Errorf("remove overlay device: %w", err)
+		return fmt.Errorf("remove overlay interface: %w", err)
 	}
 	return nil
 }
 
-// syncFDB says which node has which hardware address.
+// syncFDB sets the forwarding entries, which map MAC addresses to nodes.
 func syncFDB(index int, tunnels map[netip.Addr]tunnel) error {
 	have, err := netlink.NeighList(index, unix.AF_BRIDGE)
 	if err != nil {
@@ -143,7 +141,7 @@ func syncFDB(index int, tunnels map[netip.Addr]tunnel) error {
 	return errors.Join(errs...)
 }
 
-// syncNeighbours says which hardware address each next hop has.
+// syncNeighbours sets the MAC address of each next hop.
 func syncNeighbours(index int, tunnels map[netip.Addr]tunnel) error {
 	missing := map[netip.Addr][6]byte{}
 	for _, t := range tunnels {
@@ -183,25 +181,23 @@ func syncNeighbours(index int, tunnels map[netip.Addr]tunnel) error {
 	return errors.Join(errs...)
 }
 
-// wayTo asks the kernel how packets get to an address. known is false while
-// there is no way at all.
-func wayTo(ip netip.Addr) (w way, known bool) {
+// lookUpPath asks the kernel how packets reach an address. known is false if there is no route.
+func lookUpPath(ip netip.Addr) (w nodePath, known bool) {
 	routes, err := netlink.RouteGet(ip.AsSlice())
 	if err != nil || len(routes) == 0 {
-		return wayDirect, false
+		return pathDirect, false
 	}
 	r := routes[0]
 	if r.Gw != nil || r.Via != nil || len(r.MultiPath) > 0 {
-		return wayRouted, true
+		return pathRouted, true
 	}
 	link, err := netlink.LinkByIndex(r.LinkIndex)
 	if err != nil {
-		return wayDirect, false
+		return pathDirect, false
 	}
-	// A tunnel of somebody else's, WireGuard for one, takes only the addresses
-	// that it was told of.
+	// A foreign tunnel, such as WireGuard, carries only the addresses that it is configured for.
 	if a := link.Attrs(); !slices.Contains([]string{"ether", "loopback"}, a.EncapType) {
-		return wayRouted, true
+		return pathRouted, true
 	}
-	return wayDirect, true
+	return pathDirect, true
 }

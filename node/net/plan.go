@@ -17,14 +17,14 @@ import (
 // peer is what routing needs to know of a node.
 type peer struct {
 	name     string
-	born     time.Time
-	addrs    []netip.Addr   // that it is reached at by other nodes
+	created  time.Time
+	addrs    []netip.Addr   // where other nodes reach it
 	podCIDRs []netip.Prefix // at most one per family
 }
 
 // peerOf reads a Node. Addresses and networks that do not parse are left out.
 func peerOf(node *corev1.Node) peer {
-	p := peer{name: node.Name, born: node.CreationTimestamp.Time, addrs: loadbalancer.NodeAddresses(node)}
+	p := peer{name: node.Name, created: node.CreationTimestamp.Time, addrs: loadbalancer.NodeAddresses(node)}
 	cidrs := node.Spec.PodCIDRs
 	if len(cidrs) == 0 && node.Spec.PodCIDR != "" {
 		cidrs = []string{node.Spec.PodCIDR}
@@ -40,88 +40,88 @@ func peerOf(node *corev1.Node) peer {
 // byAge orders peers from the oldest to the youngest, the same on every node.
 func byAge(peers []peer) []peer {
 	return slices.SortedFunc(slices.Values(peers), func(a, b peer) int {
-		return cmp.Or(a.born.Compare(b.born), cmp.Compare(a.name, b.name))
+		return cmp.Or(a.created.Compare(b.created), cmp.Compare(a.name, b.name))
 	})
 }
 
-// way is how packets get to another node.
-type way int
+// nodePath is how packets reach another node.
+type nodePath int
 
 const (
-	wayDirect way = iota // its address is on a link of ours
-	wayRouted            // there is a router in between, which knows no pods
+	pathDirect nodePath = iota // on the same link
+	pathRouted                 // behind a router, which has no routes to pods
 )
 
-// device is what the packets for a pod network leave by.
+// device is the kind of interface that packets to a pod network leave by.
 type device int
 
 const (
-	byLink      device = iota // whatever leads to the next hop
+	byLink      device = iota // the kernel chooses it for the next hop
 	byOverlay                 // VXLAN
 	byWireGuard               // encrypted
 )
 
 // hop is where the packets for a pod network go next.
 type hop struct {
-	via netip.Addr // none: the device knows
+	via netip.Addr // unset for WireGuard, which needs no next hop
 	by  device
-	src netip.Addr // what the node itself sends from; the kernel chooses if not set
+	src netip.Addr // source address of the node's own packets; the kernel chooses if unset
 }
 
 // tunnel is another node's end of the overlay.
 type tunnel struct {
 	mac  [6]byte
-	hops []netip.Addr // next hops that are it
+	hops []netip.Addr // next hops that resolve to this node
 }
 
-// routePlan is what the kernel should hold.
+// routePlan is the desired state of the kernel's routes.
 type routePlan struct {
-	own     []netip.Prefix        // this node's pod networks
-	routes  map[netip.Prefix]hop  // other nodes' pod networks
-	tunnels map[netip.Addr]tunnel // by the node's address outside the overlay
-	members []netip.Addr          // who may send through the overlay
-	waiting map[netip.Prefix]bool // whose route stays as it is, for it is not known yet which is right
-	clashes []clash
+	own       []netip.Prefix        // this node's pod networks
+	routes    map[netip.Prefix]hop  // other nodes' pod networks
+	tunnels   map[netip.Addr]tunnel // by the node's address outside the overlay
+	members   []netip.Addr          // who may send through the overlay
+	waiting   map[netip.Prefix]bool // networks that keep their route while encryption is undecided
+	conflicts []conflict
 }
 
-// clash is a pod network that two nodes claim. The older node has it.
-type clash struct {
+// conflict is a pod network that two nodes have. The older node keeps it.
+type conflict struct {
 	cidr         netip.Prefix
 	winner, lost string
 }
 
-// terrain is what a plan is made for, beside the nodes.
-type terrain struct {
+// planner holds the inputs of a route plan other than the nodes.
+type planner struct {
 	self      string
 	mode      Mode
-	underlay6 bool                  // the overlay's own packets are IPv6
-	ways      func(netip.Addr) way  // to another node's address
-	protects  map[string]protection // by the node's name
+	underlay6 bool                      // the overlay's own packets are IPv6
+	paths     func(netip.Addr) nodePath // to another node's address
+	protects  map[string]protection     // by the node's name
 }
 
-// holding is a pod network with the node that has it.
-type holding struct {
+// assignment is a pod network and its node.
+type assignment struct {
 	cidr  netip.Prefix
 	owner peer
 }
 
-// holdingsOf settles whose each pod network is: the older node's. The outcome does
-// not depend on the order of peers.
-func holdingsOf(peers []peer) (held []holding, clashes []clash) {
+// assignmentsOf returns the owner of each pod network. In a conflict, the older node wins. The
+// result does not depend on the order of peers.
+func assignmentsOf(peers []peer) (assigned []assignment, conflicts []conflict) {
 	for _, p := range byAge(peers) {
 		for _, cidr := range p.podCIDRs {
-			i := slices.IndexFunc(held, func(h holding) bool { return h.cidr.Overlaps(cidr) })
+			i := slices.IndexFunc(assigned, func(h assignment) bool { return h.cidr.Overlaps(cidr) })
 			if i >= 0 {
-				clashes = append(clashes, clash{cidr: cidr, winner: held[i].owner.name, lost: p.name})
+				conflicts = append(conflicts, conflict{cidr: cidr, winner: assigned[i].owner.name, lost: p.name})
 				continue
 			}
-			held = append(held, holding{cidr: cidr, owner: p})
+			assigned = append(assigned, assignment{cidr: cidr, owner: p})
 		}
 	}
-	return held, clashes
+	return assigned, conflicts
 }
 
-// networksOf is where each node and its pods have their addresses.
+// networksOf returns the addresses and pod networks of each node.
 func networksOf(peers []peer, mode Mode) map[string][]netip.Prefix {
 	out := map[string][]netip.Prefix{}
 	for _, p := range peers {
@@ -132,30 +132,30 @@ func networksOf(peers []peer, mode Mode) map[string][]netip.Prefix {
 	if mode == ModeNone {
 		return out // another plugin may take pods' addresses from elsewhere
 	}
-	held, _ := holdingsOf(peers)
-	for _, h := range held {
+	assigned, _ := assignmentsOf(peers)
+	for _, h := range assigned {
 		out[h.owner.name] = append(out[h.owner.name], h.cidr)
 	}
 	return out
 }
 
-// plan decides from all nodes of the cluster what this node routes where. The
-// outcome does not depend on the order of peers.
-func (t terrain) plan(peers []peer) routePlan {
+// plan computes this node's routes from all nodes of the cluster. The result does not depend on the
+// order of peers.
+func (t planner) plan(peers []peer) routePlan {
 	plan := routePlan{routes: map[netip.Prefix]hop{}, tunnels: map[netip.Addr]tunnel{}, waiting: map[netip.Prefix]bool{}}
 	for _, p := range peers {
 		if p.name != t.self {
 			plan.members = append(plan.members, p.addrs...)
 		}
 	}
-	held, clashes := holdingsOf(peers)
-	plan.clashes = clashes
-	for _, h := range held {
+	assigned, conflicts := assignmentsOf(peers)
+	plan.conflicts = conflicts
+	for _, h := range assigned {
 		if h.owner.name == t.self {
 			plan.own = append(plan.own, h.cidr)
 		}
 	}
-	for _, h := range held {
+	for _, h := range assigned {
 		if h.owner.name != t.self {
 			t.route(&plan, h.owner, h.cidr)
 		}
@@ -165,8 +165,8 @@ func (t terrain) plan(peers []peer) routePlan {
 	return plan
 }
 
-// settled is the routes that there should be when there are these.
-func (p routePlan) settled(have map[netip.Prefix]hop) map[netip.Prefix]hop {
+// desired returns the routes that should exist. Waiting networks keep their route from have.
+func (p routePlan) desired(have map[netip.Prefix]hop) map[netip.Prefix]hop {
 	out := maps.Clone(p.routes)
 	for cidr, waits := range p.waiting {
 		if !waits {
@@ -180,8 +180,8 @@ func (p routePlan) settled(have map[netip.Prefix]hop) map[netip.Prefix]hop {
 	return out
 }
 
-// route adds the way to one pod network of another node.
-func (t terrain) route(plan *routePlan, p peer, cidr netip.Prefix) {
+// route adds the route to one pod network of another node.
+func (t planner) route(plan *routePlan, p peer, cidr netip.Prefix) {
 	var own netip.Addr
 	for _, c := range plan.own {
 		if c.Addr().Is6() == cidr.Addr().Is6() {
@@ -193,13 +193,13 @@ func (t terrain) route(plan *routePlan, p peer, cidr netip.Prefix) {
 		return
 	}
 	plan.waiting[cidr] = t.protects[p.name] == undecided
-	if gw, ok := ofFamily(p.addrs, cidr.Addr().Is6()); ok && t.mode == ModeAuto && t.ways(gw) == wayDirect {
+	if gw, ok := ofFamily(p.addrs, cidr.Addr().Is6()); ok && t.mode == ModeAuto && t.paths(gw) == pathDirect {
 		plan.routes[cidr] = hop{via: gw}
 		return
 	}
 	end, ok := ofFamily(p.addrs, t.underlay6)
 	if !ok {
-		return // it has not said its address yet
+		return // its Node has no address yet
 	}
 	mac := overlayMAC(end)
 	next := hop{via: gatewayOf(cidr), by: byOverlay, src: own}
@@ -222,9 +222,8 @@ func ofFamily(addrs []netip.Addr, v6 bool) (netip.Addr, bool) {
 	return netip.Addr{}, false
 }
 
-// overlayMAC is the hardware address of the overlay's device on the node with
-// an address, so that nobody has to be told: locally administered, and the
-// same wherever it is worked out.
+// overlayMAC derives the MAC address of a node's VXLAN interface from the node's address, so nodes
+// need not exchange it. The address is locally administered.
 func overlayMAC(node netip.Addr) [6]byte {
 	sum := sha256.Sum256(append([]byte("moot-vxlan "), node.AsSlice()...))
 	mac := [6]byte(sum[:6])
@@ -237,9 +236,9 @@ func linkLocal(mac [6]byte) netip.Addr {
 	return netip.AddrFrom16([16]byte{0: 0xfe, 1: 0x80, 8: mac[0] ^ 2, 9: mac[1], 10: mac[2], 11: 0xff, 12: 0xfe, 13: mac[3], 14: mac[4], 15: mac[5]})
 }
 
-// diffRoutes tells what to set and what to remove to get from have to want. An IPv6
-// route that changes its device is both: the kernel takes the new one only once the old
-// one is gone.
+// diffRoutes returns the routes to set and to remove to get from have to want. An IPv6 route that
+// changes its interface is in both: the kernel accepts the new route only after the old one is
+// gone.
 func diffRoutes(want, have map[netip.Prefix]hop) (set map[netip.Prefix]hop, remove []netip.Prefix) {
 	set = map[netip.Prefix]hop{}
 	for cidr, next := range want {

@@ -21,7 +21,7 @@ func cidr(s string) netip.Prefix { return netip.MustParsePrefix(s) }
 func addr(s string) netip.Addr   { return netip.MustParseAddr(s) }
 
 func testPeer(name string, age int, ip string, cidrs ...string) peer {
-	p := peer{name: name, born: time.Unix(1000-int64(age), 0)}
+	p := peer{name: name, created: time.Unix(1000-int64(age), 0)}
 	if ip != "" {
 		p.addrs = []netip.Addr{addr(ip)}
 	}
@@ -32,8 +32,8 @@ func testPeer(name string, age int, ip string, cidrs ...string) peer {
 }
 
 // direct is a terrain where all nodes share a link.
-func direct(self string) terrain {
-	return terrain{self: self, mode: ModeAuto, ways: func(netip.Addr) way { return wayDirect }}
+func direct(self string) planner {
+	return planner{self: self, mode: ModeAuto, paths: func(netip.Addr) nodePath { return pathDirect }}
 }
 
 func TestNetworksOf(t *testing.T) {
@@ -76,11 +76,11 @@ func TestPlanRoutes(t *testing.T) {
 		if len(plan.own) != 1 || plan.own[0] != cidr("10.42.0.0/24") {
 			t.Fatalf("own networks %v", plan.own)
 		}
-		wantClashes := []clash{
+		wantClashes := []conflict{
 			{cidr("10.42.1.0/24"), "n2", "n5"}, {cidr("10.42.0.128/25"), "n1", "n6"},
 		}
-		if !reflect.DeepEqual(plan.clashes, wantClashes) {
-			t.Fatalf("clashes %v, want %v", plan.clashes, wantClashes)
+		if !reflect.DeepEqual(plan.conflicts, wantClashes) {
+			t.Fatalf("clashes %v, want %v", plan.conflicts, wantClashes)
 		}
 	}
 	// The younger of two claimants routes to nobody what it thought its own.
@@ -118,7 +118,7 @@ func TestPeerOfACloud(t *testing.T) {
 		}},
 	}
 	want := []netip.Addr{addr("203.0.113.1"), addr("2001:db8::1")}
-	slim, err := slimNode(node.DeepCopy())
+	slim, err := trimNode(node.DeepCopy())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -147,7 +147,7 @@ func TestPeerOf(t *testing.T) {
 	if len(p.podCIDRs) != 2 || len(p.addrs) != 1 || p.addrs[0] != addr("10.0.0.1") {
 		t.Fatalf("peerOf = %+v", p)
 	}
-	slim, err := slimNode(node.DeepCopy())
+	slim, err := trimNode(node.DeepCopy())
 	if err != nil || !reflect.DeepEqual(peerOf(slim.(*corev1.Node)), p) {
 		t.Fatalf("the cached node says something else: %+v, %v", slim, err)
 	}

@@ -97,7 +97,7 @@ func startNode(t *testing.T, change func(*Config)) {
 		Spec:       corev1.NodeSpec{PodCIDR: "10.42.0.0/24", PodCIDRs: []string{"10.42.0.0/24"}},
 		Status:     corev1.NodeStatus{Addresses: []corev1.NodeAddress{{Type: corev1.NodeInternalIP, Address: "192.0.2.10"}}},
 	})
-	a := &Agent{cfg: cfg, client: client, faraway: map[netip.Addr]way{}}
+	a := &Agent{cfg: cfg, client: client, lastPaths: map[netip.Addr]nodePath{}}
 	a.encryptor = newEncryptor(&a.cfg)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended, ready := make(chan error, 1), make(chan struct{})

@@ -18,38 +18,36 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// errMoving means that pods still have addresses of a network that this node
-// gave up.
-var errMoving = errors.New("pods are being remade in the node's new network")
+// errMoving means that pods still have addresses from a previous pod network of this node.
+var errMoving = errors.New("pods are being recreated in the node's new network")
 
-// claimNetworks gives this node its part of the cluster CIDRs. Nobody is asked:
-// the node writes it to its own Node, and gives up, as the younger, what another
-// turns out to have.
+// assignPodCIDRs gives this node its subnets of the cluster CIDRs. The node writes them to its own
+// Node without asking anyone. If an older node turns out to have the same subnet, this node takes
+// another.
 //
-// A first claim goes through the API. A change does not: upstream forbids it,
-// since its own allocator could not follow, which does not run here. The Node is
-// changed in this node's replica instead, and every API server sees it from
-// there as it sees any change. To delete the Node and register it again would
-// be the other way; it would take its pods with it, its lease and its volumes.
-func (a *Agent) claimNetworks(ctx context.Context, nodes []*corev1.Node, peers []peer) error {
+// The first assignment goes through the API. A change cannot: upstream forbids it for the sake of
+// its own allocator, which does not run here. So the Node is changed in this node's replica, and
+// every API server sees that like any other change. Deleting and registering the Node again would
+// also work, but would remove its pods, its lease and its volumes.
+func (a *Agent) assignPodCIDRs(ctx context.Context, nodes []*corev1.Node, peers []peer) error {
 	i := slices.IndexFunc(nodes, func(n *corev1.Node) bool { return n.Name == a.cfg.NodeName })
 	if i < 0 {
 		return nil // not registered yet
 	}
 	node := nodes[i]
-	want, full := claim(a.cfg.NodeName, a.cfg.Number(), a.cfg.ClusterCIDRs, peers)
+	want, full := choosePodCIDRs(a.cfg.NodeName, a.cfg.Number(), a.cfg.ClusterCIDRs, peers)
 	for _, cidr := range full {
-		a.tell(ctx, node, corev1.EventTypeWarning, "NoPodNetwork", fmt.Sprintf("no part of %s is free for this node's pods", cidr))
+		a.recordEvent(ctx, node, corev1.EventTypeWarning, "NoPodNetwork", fmt.Sprintf("no subnet of %s is free for this node's pods", cidr))
 	}
 	have := peerOf(node).podCIDRs
 	if len(want) == 0 || slices.Equal(want, have) {
 		return nil
 	}
 	if len(have) == 0 {
-		if err := a.writeClaim(ctx, want); err != nil {
+		if err := a.writePodCIDRs(ctx, want); err != nil {
 			return err
 		}
-		a.tell(ctx, node, corev1.EventTypeNormal, "PodNetworkClaimed", fmt.Sprintf("node takes %s for its pods", text(want)))
+		a.recordEvent(ctx, node, corev1.EventTypeNormal, "PodNetworkClaimed", fmt.Sprintf("node takes %s for its pods", text(want)))
 		return nil
 	}
 	if a.cfg.Replace == nil {
@@ -59,19 +57,19 @@ func (a *Agent) claimNetworks(ctx context.Context, nodes []*corev1.Node, peers [
 		return fmt.Errorf("change pod networks from %s to %s: %w", text(have), text(want), err)
 	}
 	a.moving = true
-	a.tell(ctx, node, corev1.EventTypeWarning, "PodNetworkChanged",
-		fmt.Sprintf("pod networks change from %s to %s: an older node has what this one had, or the cluster's networks are others", text(have), text(want)))
+	a.recordEvent(ctx, node, corev1.EventTypeWarning, "PodNetworkChanged",
+		fmt.Sprintf("pod networks change from %s to %s: an older node has the same network, or the cluster CIDRs changed", text(have), text(want)))
 	return nil
 }
 
-func (a *Agent) writeClaim(ctx context.Context, want []netip.Prefix) error {
+func (a *Agent) writePodCIDRs(ctx context.Context, want []netip.Prefix) error {
 	patch, err := json.Marshal(map[string]any{"spec": map[string]any{"podCIDR": want[0].String(), "podCIDRs": text(want)}})
 	if err != nil {
 		return fmt.Errorf("encode pod networks: %w", err)
 	}
 	_, err = a.client.CoreV1().Nodes().Patch(ctx, a.cfg.NodeName, types.StrategicMergePatchType, patch, metav1.PatchOptions{})
 	if err != nil {
-		return fmt.Errorf("claim pod networks %s: %w", text(want), err)
+		return fmt.Errorf("assign pod networks %s: %w", text(want), err)
 	}
 	return nil
 }
@@ -84,10 +82,9 @@ func text(list []netip.Prefix) []string {
 	return out
 }
 
-// remakePods evicts, one after the other, the pods of this node that have
-// addresses of networks it gave up; their controllers make them again. It
-// returns errMoving while there are such.
-func (a *Agent) remakePods(ctx context.Context, own []netip.Prefix) error {
+// evictStalePods evicts this node's pods with addresses from a previous pod network, one at a time.
+// Their controllers recreate them. It returns errMoving while such pods exist.
+func (a *Agent) evictStalePods(ctx context.Context, own []netip.Prefix) error {
 	if !a.moving || len(own) == 0 {
 		return nil
 	}
@@ -97,30 +94,29 @@ func (a *Agent) remakePods(ctx context.Context, own []netip.Prefix) error {
 	if err != nil {
 		return fmt.Errorf("list pods of this node: %w", err)
 	}
-	strays := straysOf(list.Items, own, a.cfg.ClusterCIDRs)
-	if len(strays) == 0 {
+	stalePods := stalePodsOf(list.Items, own, a.cfg.ClusterCIDRs)
+	if len(stalePods) == 0 {
 		a.moving = false
 		return nil
 	}
-	stray := strays[0]
-	if stray.DeletionTimestamp == nil {
-		a.cfg.Log.Info("evicting a pod with an address of the network this node gave up", "namespace", stray.Namespace, "pod", stray.Name, "address", stray.Status.PodIP)
-		err := a.client.PolicyV1().Evictions(stray.Namespace).Evict(ctx, &policyv1.Eviction{
-			ObjectMeta:    metav1.ObjectMeta{Namespace: stray.Namespace, Name: stray.Name},
-			DeleteOptions: &metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(stray.UID))},
+	stalePod := stalePods[0]
+	if stalePod.DeletionTimestamp == nil {
+		a.cfg.Log.Info("evicting a pod with an address from this node's previous pod network", "namespace", stalePod.Namespace, "pod", stalePod.Name, "address", stalePod.Status.PodIP)
+		err := a.client.PolicyV1().Evictions(stalePod.Namespace).Evict(ctx, &policyv1.Eviction{
+			ObjectMeta:    metav1.ObjectMeta{Namespace: stalePod.Namespace, Name: stalePod.Name},
+			DeleteOptions: &metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(stalePod.UID))},
 		})
 		if err != nil && !apierrors.IsNotFound(err) && !apierrors.IsConflict(err) {
-			return fmt.Errorf("evict pod %s/%s: %w", stray.Namespace, stray.Name, err)
+			return fmt.Errorf("evict pod %s/%s: %w", stalePod.Namespace, stalePod.Name, err)
 		}
 	}
 	return errMoving
 }
 
-// straysOf picks the pods that have an address in the cluster's networks that
-// is not of this node's, and that somebody makes again: those on their way out
-// first, then by name.
-func straysOf(pods []corev1.Pod, own, clusters []netip.Prefix) []corev1.Pod {
-	strays := slices.DeleteFunc(slices.Clone(pods), func(p corev1.Pod) bool {
+// stalePodsOf returns the pods that have a controller and an address in the cluster CIDRs but
+// outside this node's networks. Terminating pods come first; the rest is sorted by name.
+func stalePodsOf(pods []corev1.Pod, own, clusters []netip.Prefix) []corev1.Pod {
+	stalePods := slices.DeleteFunc(slices.Clone(pods), func(p corev1.Pod) bool {
 		if p.Spec.HostNetwork || metav1.GetControllerOf(&p) == nil || p.Annotations[corev1.MirrorPodAnnotationKey] != "" ||
 			p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
 			return true
@@ -133,7 +129,7 @@ func straysOf(pods []corev1.Pod, own, clusters []netip.Prefix) []corev1.Pod {
 			return err == nil && in(clusters) && !in(own)
 		})
 	})
-	slices.SortFunc(strays, func(a, b corev1.Pod) int {
+	slices.SortFunc(stalePods, func(a, b corev1.Pod) int {
 		going := func(p corev1.Pod) int {
 			if p.DeletionTimestamp != nil {
 				return 0
@@ -142,15 +138,16 @@ func straysOf(pods []corev1.Pod, own, clusters []netip.Prefix) []corev1.Pod {
 		}
 		return cmp.Or(cmp.Compare(going(a), going(b)), cmp.Compare(a.Namespace+"/"+a.Name, b.Namespace+"/"+b.Name))
 	})
-	return strays
+	return stalePods
 }
 
-// tell logs and records an Event on the Node, once for each message in a row.
-func (a *Agent) tell(ctx context.Context, node *corev1.Node, kind, reason, message string) {
-	if a.told == message {
+// recordEvent logs a message and records it as an Event on the Node, unless it repeats the last
+// one.
+func (a *Agent) recordEvent(ctx context.Context, node *corev1.Node, kind, reason, message string) {
+	if a.lastMessage == message {
 		return
 	}
-	a.told = message
+	a.lastMessage = message
 	if kind == corev1.EventTypeWarning {
 		a.cfg.Log.Warn(message, "node", node.Name)
 	} else {

@@ -77,13 +77,13 @@ func (s *segments) node(name, ip4, ip6 string, number int, bridged bool) {
 	s.ip(name, "route add default via %s", router)
 	s.ip(name, "-6 route add default via %s", router6)
 	clusters := []netip.Prefix{cidr("10.42.0.0/16"), cidr("fd42::/48")}
-	p := peer{name: name, born: time.Unix(int64(number), 0), addrs: []netip.Addr{addr(ip4), addr(ip6)}}
-	p.podCIDRs, _ = claim(name, number, clusters, []peer{p})
+	p := peer{name: name, created: time.Unix(int64(number), 0), addrs: []netip.Addr{addr(ip4), addr(ip6)}}
+	p.podCIDRs, _ = choosePodCIDRs(name, number, clusters, []peer{p})
 	s.peers = append(s.peers, p)
 	cfg := DefaultConfig()
 	cfg.NodeName, cfg.NodeIPs, cfg.ClusterCIDRs, cfg.Mode = name, p.addrs, clusters, s.mode
 	cfg.Log = slog.New(slog.DiscardHandler)
-	a := &Agent{cfg: cfg, faraway: map[netip.Addr]way{}}
+	a := &Agent{cfg: cfg, lastPaths: map[netip.Addr]nodePath{}}
 	a.encryptor = newEncryptor(&a.cfg)
 	s.nodes[name] = a
 	// Its pod, as the plugin would make it, from before there was an overlay.
@@ -112,7 +112,7 @@ func (s *segments) pod(name string, v6 bool) netip.Addr {
 	if v6 {
 		cluster = cidr("fd42::/48")
 	}
-	return partOf(cluster, number-1).Addr().Next().Next()
+	return subnetOf(cluster, number-1).Addr().Next().Next()
 }
 
 func (s *segments) sh(format string, args ...any) string {
@@ -170,7 +170,7 @@ func (s *segments) connect() {
 			if err != nil && !s.hampered {
 				return err
 			}
-			plan := a.terrain(protects).plan(s.peers)
+			plan := a.planner(protects).plan(s.peers)
 			var gateways []netip.Addr
 			for _, c := range plan.own {
 				gateways = append(gateways, gatewayOf(c))
@@ -375,11 +375,11 @@ func TestOverlayGuard(t *testing.T) {
 			t.Fatal("the member's packet did not arrive")
 		}
 	}
-	if rules := s.sh("ip netns exec %sn2 nft list table inet %s", s.id, guardTable); !strings.Contains(rules, "packets 5 ") {
+	if rules := s.sh("ip netns exec %sn2 nft list table inet %s", s.id, overlayFilterTable); !strings.Contains(rules, "packets 5 ") {
 		t.Errorf("strangers' packets are not counted:\n%s", rules)
 	}
 	// The guard holds against who removes rules by the next look.
-	for _, what := range []string{"ruleset", "table inet " + guardTable} {
+	for _, what := range []string{"ruleset", "table inet " + overlayFilterTable} {
 		s.sh("ip netns exec %sn2 nft flush %s", s.id, what)
 		s.connect()
 		if rules := s.sh("ip netns exec %sn2 nft list ruleset", s.id); strings.Count(rules, "drop") != 2 {
@@ -467,10 +467,10 @@ func overlayPacket(mac [6]byte, from, to netip.Addr, text string) []byte {
 // taken for one that takes all.
 func TestWayOverTunnel(t *testing.T) {
 	inNamespace(t)
-	if w, known := wayTo(addr("10.0.0.7")); w != wayDirect || !known {
+	if w, known := lookUpPath(addr("10.0.0.7")); w != pathDirect || !known {
 		t.Errorf("on the link: %v, %v", w, known)
 	}
-	if _, known := wayTo(addr("192.0.2.1")); known {
+	if _, known := lookUpPath(addr("192.0.2.1")); known {
 		t.Error("an address without a route has a known way")
 	}
 	tun := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "tun0"}, Mode: netlink.TUNTAP_MODE_TUN}
@@ -482,7 +482,7 @@ func TestWayOverTunnel(t *testing.T) {
 	); err != nil {
 		t.Fatal(err)
 	}
-	if w, known := wayTo(addr("10.9.0.2")); w != wayRouted || !known {
+	if w, known := lookUpPath(addr("10.9.0.2")); w != pathRouted || !known {
 		t.Errorf("behind a tunnel: %v, %v", w, known)
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// warn logs what is new about a subject, and tells the node all warnings when they
-// have changed.
+// warn replaces the warnings about a subject. If they changed, it logs the difference and passes
+// all warnings to [Config.Warn].
 func (a *Agent) warn(about string, lines []string) {
 	before := a.warnings[about]
 	if slices.Equal(lines, before) {
@@ -19,7 +19,7 @@ func (a *Agent) warn(about string, lines []string) {
 	}
 	for _, line := range before {
 		if !slices.Contains(lines, line) {
-			a.cfg.Log.Info("no longer so", "warning", line)
+			a.cfg.Log.Info("warning resolved", "warning", line)
 		}
 	}
 	if a.warnings == nil {

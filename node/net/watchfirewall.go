@@ -11,17 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// firewallPause is how long changes of the firewall are left alone after one was
-// looked at: a program that changes it all the time must not keep us busy.
+// firewallPause is the minimum time between two reactions to firewall changes. A program that
+// changes the firewall constantly must not keep the agent busy.
 const firewallPause = time.Second
 
-// watchFirewall pokes when another program changed the host's nftables rules,
-// those of iptables-nft among them. A reload of the host's firewall takes ours
-// with it, and a new firewall may drop what pods send.
+// watchFirewall calls poke when the host's nftables rules change, including those of iptables-nft.
+// A reload of the host's firewall removes Moot's rules, and a new firewall may drop pod traffic.
 func (a *Agent) watchFirewall(ctx context.Context, poke func()) error {
 	changes, err := subscribeFirewall()
 	if err != nil {
-		a.cfg.Log.Warn("changes of the host's firewall not seen, comparing periodically", "err", err)
+		a.cfg.Log.Warn("cannot watch the host's firewall, checking periodically instead", "err", err)
 		<-ctx.Done()
 		return nil
 	}
@@ -39,9 +38,9 @@ func (a *Agent) watchFirewall(ctx context.Context, poke func()) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		// Messages that had no room are changes as well.
+		// A buffer overflow also means that something changed.
 		if err != nil && !errors.Is(err, unix.ENOBUFS) && !errors.Is(err, unix.EINTR) {
-			a.cfg.Log.Warn("changes of the host's firewall not seen any more, comparing periodically", "err", err)
+			a.cfg.Log.Warn("lost the watch on the host's firewall, checking periodically instead", "err", err)
 			<-ctx.Done()
 			return nil
 		}
@@ -58,7 +57,7 @@ func subscribeFirewall() (*nl.NetlinkSocket, error) {
 		return nil, fmt.Errorf("subscribe to nftables: %w", err)
 	}
 	const (
-		kind    = 4                                                  // where a message says what it is, in this machine's byte order
+		kind    = 4                                                  // offset of the message type, which is in host byte order
 		swapped = unix.NFT_MSG_NEWGEN<<8 | unix.NFNL_SUBSYS_NFTABLES // as a filter reads it there
 		plain   = unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN // on a big-endian machine
 	)

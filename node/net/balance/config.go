@@ -12,9 +12,9 @@ import (
 // Config configures a [Proxier].
 type Config struct {
 	NodeName string
-	NodeIPs  []netip.Addr // this node's addresses
+	NodeIPs  []netip.Addr   // this node's addresses
 	Pods     []netip.Prefix // networks of all pods
-	Overlay  []string // interfaces of the pod network between nodes; they may not exist
+	Overlay  []string       // interfaces of the pod network between nodes; they may not exist
 	Homes    []Home
 	Recorder events.EventRecorder
 	Log      *slog.Logger

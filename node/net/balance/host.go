@@ -18,7 +18,7 @@ import (
 
 const (
 	hostSettle = 100 * time.Millisecond // changes within this time are batched
-	hostResync = 30 * time.Second // interval of the full resync
+	hostResync = 30 * time.Second       // interval of the full resync
 )
 
 // hostKernel is the part of [ebpf.Balancer] that takes the host's addresses and interfaces.
@@ -30,9 +30,9 @@ type hostKernel interface {
 // host describes this machine's network for the data plane.
 type host struct {
 	own      []netip.Addr // addresses that serve NodePorts
-	uplinks  []string // interfaces that receive external traffic
-	overlay  []string // existing interfaces of the pod network
-	unserved []string // interfaces that have an address but an unsupported link type
+	uplinks  []string     // interfaces that receive external traffic
+	overlay  []string     // existing interfaces of the pod network
+	unserved []string     // interfaces that have an address but an unsupported link type
 }
 
 // readHost lists the machine's interfaces and addresses. An uplink is an interface with a reachable

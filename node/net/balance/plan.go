@@ -17,8 +17,8 @@ import (
 type planContext struct {
 	node   string
 	labels map[string]string // the node's topology labels
-	ipv6   bool // the address family to plan
-	inside []netip.Prefix // source networks of local sockets: the node's addresses and all pods
+	ipv6   bool              // the address family to plan
+	inside []netip.Prefix    // source networks of local sockets: the node's addresses and all pods
 	// nodeLocal is nil unless the Service is node-local.
 	nodeLocal *nodeLocalState
 	// without lists the Service's load balancer addresses that lack this port.
@@ -28,8 +28,8 @@ type planContext struct {
 // nodeLocalState is the current routing of a node-local Service ([Home]).
 type nodeLocalState struct {
 	own   []netip.AddrPort // local servers; empty if the EndpointSlices list them
-	addrs []netip.Addr // this node's addresses, to recognize its endpoints
-	away  bool // this node does not serve, so clients go to other nodes
+	addrs []netip.Addr     // this node's addresses, to recognize its endpoints
+	away  bool             // this node does not serve, so clients go to other nodes
 }
 
 // protocolOf returns false for protocols that eBPF does not balance.

@@ -120,12 +120,12 @@ func backendText(s ebpf.Service) string {
 func TestPlan(t *testing.T) {
 	local, localInside := corev1.ServiceExternalTrafficPolicyLocal, corev1.ServiceInternalTrafficPolicyLocal
 	for _, c := range []struct {
-		name string
-		edit func(*corev1.ServiceSpec)
-		pods []string
+		name      string
+		edit      func(*corev1.ServiceSpec)
+		pods      []string
 		nodeLocal *Home
-		away bool
-		want string
+		away      bool
+		want      string
 	}{
 		{"cluster address", nil, []string{"n1", "n2", "n2 unready"}, nil, false,
 			"TCP 10.43.0.9:80: 1* 2"},

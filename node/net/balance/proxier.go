@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	retry       = time.Second // delay after a failed sync
+	retry       = time.Second      // delay after a failed sync
 	expireEvery = 30 * time.Second // interval at which finished external connections are deleted
 )
 
@@ -45,21 +45,21 @@ type Proxier struct {
 	kick    chan struct{}
 	stepped chan struct{}
 
-	mu       sync.Mutex // guards the fields below
-	families []*family
-	objects  map[types.NamespacedName]*corev1.Service
-	dirty    sets.Set[types.NamespacedName]
-	all      bool // all Services must be planned again
-	nodeLocals    map[types.NamespacedName]*nodeLocalState
-	labels   map[string]string
-	inside   []netip.Prefix // source networks of local sockets
-	table    *table
-	known    map[types.NamespacedName]endpoints
-	toDisconnect   []ebpf.Target // backends whose sockets must be destroyed
+	mu           sync.Mutex // guards the fields below
+	families     []*family
+	objects      map[types.NamespacedName]*corev1.Service
+	dirty        sets.Set[types.NamespacedName]
+	all          bool // all Services must be planned again
+	nodeLocals   map[types.NamespacedName]*nodeLocalState
+	labels       map[string]string
+	inside       []netip.Prefix // source networks of local sockets
+	table        *table
+	known        map[types.NamespacedName]endpoints
+	toDisconnect []ebpf.Target // backends whose sockets must be destroyed
 	// The kernel keeps its previous state until both informers have synced.
 	servicesSynced, slicesSynced bool
-	running              bool
-	err                  error // result of the last sync
+	running                      bool
+	err                          error // result of the last sync
 
 	started chan struct{} // closed when all Services are in the kernel
 	ready   chan struct{} // closed when the programs are also attached to the host's interfaces

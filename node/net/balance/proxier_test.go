@@ -27,14 +27,14 @@ import (
 // fakeKernel is a kernel that keeps what it is told. The real one is tried in
 // package ebpf, and with this package by the end-to-end tests.
 type fakeKernel struct {
-	mu      sync.Mutex
+	mu          sync.Mutex
 	frontends   map[ebpf.Frontend]ebpf.Service
-	applied int
-	gone    []ebpf.Target
-	asked   int // how often it was told what is gone
-	udpBackends     []ebpf.Target
-	fail    error
-	devices chan []string
+	applied     int
+	gone        []ebpf.Target
+	asked       int // how often it was told what is gone
+	udpBackends []ebpf.Target
+	fail        error
+	devices     chan []string
 }
 
 func (l *fakeKernel) Apply(set map[ebpf.Frontend]ebpf.Service, gone []ebpf.Frontend) error {

@@ -2,29 +2,28 @@ package firewall
 
 import "slices"
 
-// rule is what matters here of a rule in a chain.
+// rule holds the parts of a firewall rule that this package needs.
 type rule struct {
-	name    string // as the administrator finds it
-	handle  uint64 // its number, with nftables
+	name    string // identifies the rule in messages
+	handle  uint64 // nftables only
 	note    string // its comment
-	verdict string // drop, accept, return or the chain to go on in; empty if that depends on more than the protocol
-	partial bool   // it is about TCP alone, or UDP
-	final   bool   // packets do not come back from the chain
-	logs    bool   // it does no more than log
+	verdict string // drop, accept, return or a target chain; empty if the rule matches more than the protocol
+	partial bool   // it matches only TCP or only UDP
+	final   bool   // goto: packets do not return from the target chain
+	logs    bool   // it only logs
 }
 
-// The verdicts of a rule that are no chains.
+// The verdicts that are not chain names.
 const (
 	drops   = "DROP"
 	accepts = "ACCEPT"
 	returns = "RETURN"
 )
 
-const maxDepth = 16 // how deep chains may jump, as in the kernel
+const maxDepth = 16 // limit for nested jumps, as in the kernel
 
-// dropsRest finds the first rule of a chain by which it drops all packets that the
-// rules before it left, or those of one protocol. It is -1 if there is none. The
-// policy of a chain is its last rule.
+// dropsRest returns the index of the first rule that drops all remaining packets, or all of one
+// protocol. It returns -1 if there is none. A chain's policy counts as its last rule.
 func dropsRest(chains map[string][]rule, chain string, depth int) int {
 	if depth > maxDepth {
 		return -1
@@ -50,9 +49,9 @@ func dropsRest(chains map[string][]rule, chain string, depth int) int {
 	return -1
 }
 
-// place is where our rules belong: before the rule that drops the rest, and before
-// those that log what it is about to drop.
-func place(chains map[string][]rule, chain string, drops int) int {
+// insertIndex returns where Moot's rules belong: before the rule that drops the rest, and before
+// the logging rules that precede it.
+func insertIndex(chains map[string][]rule, chain string, drops int) int {
 	for drops > 0 && onlyLogs(chains, chains[chain][drops-1], 0) {
 		drops--
 	}
@@ -69,9 +68,9 @@ func onlyLogs(chains map[string][]rule, r rule, depth int) bool {
 	return !slices.ContainsFunc(chains[r.verdict], func(r rule) bool { return !onlyLogs(chains, r, depth+1) })
 }
 
-// missing are the passages that have no rule among those given.
-func missing(wanted []passage, rules []rule) []passage {
-	return slices.DeleteFunc(wanted, func(p passage) bool {
+// missing returns the wanted rules that are not among rules.
+func missing(wanted []allowRule, rules []rule) []allowRule {
+	return slices.DeleteFunc(wanted, func(p allowRule) bool {
 		return slices.ContainsFunc(rules, func(r rule) bool { return r.note == p.note() })
 	})
 }

@@ -18,7 +18,7 @@ func TestPlace(t *testing.T) {
 -A logging -m limit --limit 3/min -j LOG --log-prefix "[BLOCK] "
 `)
 	last := dropsRest(chains, "FORWARD", 0)
-	if at := place(chains, "FORWARD", last); last != 5 || at != 2 {
+	if at := insertIndex(chains, "FORWARD", last); last != 5 || at != 2 {
 		t.Errorf("rule %d drops the rest and ours come at %d, want 5 and 2", last, at)
 	}
 }

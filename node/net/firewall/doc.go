@@ -1,16 +1,15 @@
-// Package firewall lets pods pass the host's own firewall, which usually drops
-// what no rule accepts: requests of pods to DNS and the API on their node, and all
-// packets between pods, which the node forwards.
+// Package firewall allows pod traffic in the host's own firewall, which usually drops packets that
+// no rule accepts. Pods need DNS and the API on their node, and the node must forward all packets
+// between pods.
 //
-// Data flow: [Find] lists the chains of iptables and nftables in the way of pods,
-// and [Obstacle.Open] adds rules to such a chain, as Docker and libvirt do: with
-// nftables no rule elsewhere can overrule one that drops. They come just before
-// the rule that drops the rest, and those that log it, so that whatever the
-// administrator says of pods holds. A table that only its owner may change, such as that of newer versions
-// of firewalld, is named instead, with what to do.
+// Data flow: [Find] lists the iptables and nftables chains that block pods, and [Obstacle.Open]
+// adds rules to such a chain, as Docker and libvirt do. With nftables, no rule in another table can
+// override a drop. The new rules go just before the rule that drops the rest and its logging rules,
+// so the administrator's own rules for pods still apply. If only a table's owner may change it, as
+// with newer versions of firewalld, the table is reported with instructions instead.
 //
-// A chain drops the rest by its policy, or by a rule that asks for no address,
-// interface, port or state. One that drops pods in another way means it.
+// A chain drops the rest through its policy, or through a rule that matches no address, interface,
+// port or state. Any other rule that drops pod traffic is taken as intended.
 //
-// It owns no goroutine and keeps no state: our rules are known by their comments.
+// The package owns no goroutine and keeps no state. It recognizes its rules by their comments.
 package firewall

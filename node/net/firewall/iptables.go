@@ -16,27 +16,27 @@ import (
 	"github.com/google/nftables"
 )
 
-// program is iptables for one family of addresses. There are two kinds: one for
-// nftables, and an older one with tables of its own. Its rules are left to itself,
-// because each version can read only what it could have written.
-type program struct {
+// iptablesBinary is iptables for one address family: either iptables-nft, or iptables-legacy with
+// its separate tables. Its rules are changed only through the binary, because each version can read
+// only rules that it could have written.
+type iptablesBinary struct {
 	name   string
 	v6     bool
 	legacy bool
 }
 
-func programs(v6 bool) []program {
+func iptablesBinaries(v6 bool) []iptablesBinary {
 	name := "iptables"
 	if v6 {
 		name = "ip6tables"
 	}
-	return []program{{name + "-nft", v6, false}, {name + "-legacy", v6, true}}
+	return []iptablesBinary{{name + "-nft", v6, false}, {name + "-legacy", v6, true}}
 }
 
-func (p program) run(ctx context.Context, args ...string) (string, error) {
+func (p iptablesBinary) run(ctx context.Context, args ...string) (string, error) {
 	name := p.name
 	if _, err := exec.LookPath(name); err != nil {
-		name, _, _ = strings.Cut(name, "-") // where there is one kind, it has no other name
+		name, _, _ = strings.Cut(name, "-") // a single installed variant has no suffix
 	}
 	args = append([]string{"-w", "5"}, args...)
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput() //nolint:gosec // fixed arguments but for checked networks
@@ -46,19 +46,19 @@ func (p program) run(ctx context.Context, args ...string) (string, error) {
 	return string(out), nil
 }
 
-// gates are the chains for packets to the host and through it.
-func gates() []string { return []string{"INPUT", "FORWARD"} }
+// baseChains are the chains for packets to the host and through it.
+func baseChains() []string { return []string{"INPUT", "FORWARD"} }
 
-// table is its filter table, as nftables calls it.
-func (p program) table() string {
+// table returns the nftables name of its filter table.
+func (p iptablesBinary) table() string {
 	if p.v6 {
 		return "ip6 filter"
 	}
 	return "ip filter"
 }
 
-// inUse tells whether there is a filter table: to list one would make it.
-func (p program) inUse() (bool, error) {
+// inUse reports whether the filter table exists. Listing it would create it.
+func (p iptablesBinary) inUse() (bool, error) {
 	if p.legacy {
 		path := "/proc/thread-self/net/ip_tables_names"
 		if p.v6 {
@@ -88,9 +88,9 @@ func (p program) inUse() (bool, error) {
 	return true, nil
 }
 
-// list returns the rules of the filter table, and whether there is one that the
-// program can read: nft can make one with rules that are beyond it.
-func (p program) list(ctx context.Context) (rules string, ok bool, err error) {
+// list returns the rules of the filter table. ok is false if there is no table, or if it has rules
+// from nft that iptables cannot read.
+func (p iptablesBinary) list(ctx context.Context) (rules string, ok bool, err error) {
 	if used, err := p.inUse(); err != nil || !used {
 		return "", false, err
 	}
@@ -101,20 +101,20 @@ func (p program) list(ctx context.Context) (rules string, ok bool, err error) {
 	return rules, err == nil, err
 }
 
-// find lists the chains in the way of pods. done says that none was left out.
-func (p program) find(ctx context.Context, pods Pods, network netip.Prefix) (found []Obstacle, done bool, err error) {
+// find lists the chains that block pods. done is true if all chains could be read.
+func (p iptablesBinary) find(ctx context.Context, pods Pods, network netip.Prefix) (found []Obstacle, done bool, err error) {
 	listing, ok, err := p.list(ctx)
 	if !ok {
 		return nil, false, err
 	}
 	chains := parseListing(listing)
-	for _, chain := range gates() {
+	for _, chain := range baseChains() {
 		last := dropsRest(chains, chain, 0)
 		if last < 0 {
 			continue
 		}
-		at := place(chains, chain, last)
-		wanted := missing(pods.passages(network, chain == "FORWARD"), chains[chain][:at])
+		at := insertIndex(chains, chain, last)
+		wanted := missing(pods.allowRules(network, chain == "FORWARD"), chains[chain][:at])
 		if len(wanted) == 0 {
 			continue
 		}
@@ -133,7 +133,7 @@ func (p program) find(ctx context.Context, pods Pods, network netip.Prefix) (fou
 }
 
 var (
-	// unconditional finds rules that ask for nothing but, perhaps, a protocol.
+	// unconditional matches rules without a condition other than the protocol.
 	unconditional = regexp.MustCompile(`^(-p (?:tcp|udp) )?(?:-m comment --comment (?:"(?:[^"\\]|\\.)*"|\S+) )?-([jg]) (\S+)`)
 	logTarget     = regexp.MustCompile(` -j N?F?LOG( |$)`)
 	ourNote       = regexp.MustCompile(`--comment "(` + notePrefix + `[^"]*)"`)
@@ -172,9 +172,8 @@ func parseListing(listing string) map[string][]rule {
 	return chains
 }
 
-// ownRules lists our rules, those of other versions among them, as the arguments
-// that remove them.
-func (p program) ownRules(ctx context.Context) ([][]string, error) {
+// ownRules returns, for each of Moot's rules of any version, the arguments that remove it.
+func (p iptablesBinary) ownRules(ctx context.Context) ([][]string, error) {
 	listing, ok, err := p.list(ctx)
 	if !ok {
 		return nil, err
@@ -192,7 +191,7 @@ func (p program) ownRules(ctx context.Context) ([][]string, error) {
 	return found, nil
 }
 
-func (p program) clear(ctx context.Context) error {
+func (p iptablesBinary) clear(ctx context.Context) error {
 	rules, err := p.ownRules(ctx)
 	errs := []error{err}
 	for _, remove := range rules {

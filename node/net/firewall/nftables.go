@@ -20,17 +20,17 @@ import (
 // Flags of a table, from linux/netfilter/nf_tables.h.
 const (
 	dormant = 1 << 0 // its chains see no packets
-	owned   = 1 << 1 // only the process that made it may change it
+	owned   = 1 << 1 // only the process that created it may change it
 )
 
-// flags are in network order, which the library does not look at.
+// flags returns the table's flags. The library does not convert them from network byte order.
 func flags(t *nftables.Table) uint32 {
 	return binary.BigEndian.Uint32(binaryutil.NativeEndian.PutUint32(t.Flags))
 }
 
 const (
 	firewalld = "firewalld" // its table
-	// reloading is a table that firewalld has for a moment, while it loads its rules.
+	// reloading is a table that firewalld creates briefly while it loads its rules.
 	reloading = "firewalld_policy_drop"
 )
 
@@ -41,8 +41,7 @@ type table struct {
 	rules  map[string][]*nftables.Rule
 }
 
-// readTables reads the tables with chains in the way of packets to the host or
-// through it.
+// readTables reads the tables that filter packets to the host or through it.
 func readTables(conn *nftables.Conn) ([]table, error) {
 	tables, err := conn.ListTables()
 	if err != nil {
@@ -63,12 +62,12 @@ func readTables(conn *nftables.Conn) ([]table, error) {
 				read.chains = append(read.chains, c)
 			}
 		}
-		if !slices.ContainsFunc(read.chains, func(c *nftables.Chain) bool { return isGate(c) }) {
+		if !slices.ContainsFunc(read.chains, func(c *nftables.Chain) bool { return isBaseChain(c) }) {
 			continue
 		}
 		for _, c := range read.chains {
 			read.rules[c.Name], err = conn.GetRules(t, c)
-			if err != nil && !errors.Is(err, syscall.ENOENT) { // somebody removes it just now
+			if err != nil && !errors.Is(err, syscall.ENOENT) { // the chain is being removed
 				return nil, fmt.Errorf("list nftables chain %s: %w", c.Name, err)
 			}
 		}
@@ -77,8 +76,8 @@ func readTables(conn *nftables.Conn) ([]table, error) {
 	return found, nil
 }
 
-// isGate tells whether packets to the host or through it pass the chain.
-func isGate(c *nftables.Chain) bool {
+// isBaseChain reports whether the chain filters packets to the host or through it.
+func isBaseChain(c *nftables.Chain) bool {
 	return c.Hooknum != nil && c.Type == nftables.ChainTypeFilter &&
 		(*c.Hooknum == *nftables.ChainHookInput || *c.Hooknum == *nftables.ChainHookForward)
 }
@@ -96,7 +95,7 @@ func familyName(f nftables.TableFamily) string {
 	}
 }
 
-// findNftables lists the chains in the way of pods, but for those in except.
+// findNftables lists the chains that block pods, other than those in except.
 func findNftables(pods Pods, except map[string]bool) ([]Obstacle, error) {
 	conn, err := nftables.New()
 	if err != nil {
@@ -119,12 +118,12 @@ func findNftables(pods Pods, except map[string]bool) ([]Obstacle, error) {
 	return found, nil
 }
 
-// name is a chain of the table as nft takes it.
+// name returns the chain's name in nft syntax.
 func (t table) name(c *nftables.Chain) string {
 	return familyName(t.Family) + " " + t.Name + " " + c.Name
 }
 
-// find lists the chains of the table in the way of one network's pods.
+// find lists the table's chains that block the pods of one network.
 func (t table) find(pods Pods, network netip.Prefix) []Obstacle {
 	chains := map[string][]rule{}
 	for _, c := range t.chains {
@@ -137,17 +136,17 @@ func (t table) find(pods Pods, network netip.Prefix) []Obstacle {
 	}
 	var found []Obstacle
 	for _, c := range t.chains {
-		if !isGate(c) {
+		if !isBaseChain(c) {
 			continue
 		}
 		last := dropsRest(chains, c.Name, 0)
 		if last < 0 {
 			continue
 		}
-		at := place(chains, c.Name, last)
-		wanted := missing(pods.passages(network, *c.Hooknum == *nftables.ChainHookForward), chains[c.Name][:at])
+		at := insertIndex(chains, c.Name, last)
+		wanted := missing(pods.allowRules(network, *c.Hooknum == *nftables.ChainHookForward), chains[c.Name][:at])
 		closed := flags(t.Table)&owned != 0
-		if len(wanted) == 0 || closed && t.decides(network) {
+		if len(wanted) == 0 || closed && t.hasRuleFor(network) {
 			continue
 		}
 		o := newObstacle("nftables chain "+t.name(c), chains[c.Name][last], network)
@@ -162,13 +161,13 @@ func (t table) find(pods Pods, network netip.Prefix) []Obstacle {
 	return found
 }
 
-// insert adds rules before the one with the handle, or as the last ones.
-func insert(c *nftables.Chain, passages []passage, before uint64) error {
+// insert adds rules before the rule with the given handle, or at the end if that is 0.
+func insert(c *nftables.Chain, allowRules []allowRule, before uint64) error {
 	conn, err := nftables.New()
 	if err != nil {
 		return fmt.Errorf("open nftables: %w", err)
 	}
-	for _, p := range passages {
+	for _, p := range allowRules {
 		r := p.nftables(c)
 		if before == 0 {
 			conn.AddRule(r)
@@ -183,7 +182,7 @@ func insert(c *nftables.Chain, passages []passage, before uint64) error {
 	return nil
 }
 
-// parseRule reads what matters of a rule for packets of one family.
+// parseRule interprets a rule for packets of one address family.
 func parseRule(r *nftables.Rule, v6 bool) rule {
 	out := rule{name: fmt.Sprintf("rule with handle %d", r.Handle), handle: r.Handle}
 	out.note, _ = userdata.GetString(r.UserData, userdata.TypeComment)
@@ -234,9 +233,9 @@ func verdictName(v *expr.Verdict) string {
 	}
 }
 
-// decides tells whether the table has a rule about packets from just the network:
-// then its owner has decided on them.
-func (t table) decides(network netip.Prefix) bool {
+// hasRuleFor reports whether the table has a rule for exactly this source network. Then its owner
+// has already decided about pod traffic.
+func (t table) hasRuleFor(network netip.Prefix) bool {
 	offset, address := uint32(12), network.Addr().AsSlice()
 	if network.Addr().Is6() {
 		offset = 8
@@ -248,7 +247,7 @@ func (t table) decides(network netip.Prefix) bool {
 				switch e := e.(type) {
 				case *expr.Payload:
 					source = e.Base == expr.PayloadBaseNetworkHeader && e.Offset == offset
-				case *expr.Cmp: // of whole bytes, nft loads no more than the network has
+				case *expr.Cmp: // for a prefix of whole bytes, nft loads only these bytes
 					if source && e.Op == expr.CmpOpEq && len(e.Data)*8 >= network.Bits() && bytes.HasPrefix(address, e.Data) {
 						return true
 					}
@@ -259,7 +258,7 @@ func (t table) decides(network netip.Prefix) bool {
 	return false
 }
 
-// ownNftables lists our rules.
+// ownNftables lists Moot's rules.
 func ownNftables(conn *nftables.Conn) ([]*nftables.Rule, error) {
 	tables, err := readTables(conn)
 	if err != nil {

@@ -1,9 +1,8 @@
-// Package host sets what the network agent and the pod network plugin both
-// need of the host: that it forwards packets, that pods leave the cluster with
-// the node's address, and that host ports lead to pods. The plugin needs it for
-// the pods that start before the daemon has looked at the network, the agent
-// sets it again when another program took it away.
+// Package host has the host configuration that the network agent and the CNI plugin share: IP
+// forwarding, masquerading of traffic that leaves the cluster, and host ports. The plugin applies
+// it for pods that start before the daemon has configured the network. The agent applies it again
+// if another program removed it.
 //
-// It owns no goroutine and keeps no state. It reads first and writes only a
-// difference, so that both may call it at any time.
+// The package owns no goroutine and keeps no state. It reads first and writes only the difference,
+// so both may call it at any time.
 package host

@@ -29,8 +29,8 @@ func Forward(v6 bool) error {
 	return nil
 }
 
-// keepAutoconf lets interfaces that learn their IPv6 routes from a router go on
-// with it: the kernel stops that on a machine that forwards, unless told.
+// keepAutoconf keeps router advertisements working. By default the kernel ignores them once
+// forwarding is on.
 func keepAutoconf() error {
 	paths, err := filepath.Glob("/proc/sys/net/ipv6/conf/*/accept_ra")
 	if err != nil {
@@ -39,7 +39,7 @@ func keepAutoconf() error {
 	for _, path := range paths {
 		have, err := os.ReadFile(path)
 		if err != nil || strings.TrimSpace(string(have)) != "1" {
-			continue // gone, or somebody's decision
+			continue // the interface is gone, or was configured otherwise
 		}
 		if err := os.WriteFile(path, []byte("2"), 0); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("keep IPv6 autoconfiguration: %w", err)

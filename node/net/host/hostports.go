@@ -22,7 +22,7 @@ type PortMapping struct {
 	HostIP        string `json:"hostIP,omitempty"`
 }
 
-// Validate says what is wrong with the mapping.
+// Validate returns an error if the mapping is invalid.
 func (p PortMapping) Validate() error {
 	if p.HostPort < 0 || p.HostPort > 65535 || p.ContainerPort < 1 || p.ContainerPort > 65535 {
 		return fmt.Errorf("map host port %d to %d: out of range", p.HostPort, p.ContainerPort)
@@ -36,7 +36,7 @@ func (p PortMapping) Validate() error {
 	return nil
 }
 
-// address is that of the node which alone is forwarded; not valid when all are.
+// address returns the only host address to forward. It is the zero value for all addresses.
 func (p PortMapping) address() (netip.Addr, error) {
 	if p.HostIP == "" {
 		return netip.Addr{}, nil
@@ -45,18 +45,18 @@ func (p PortMapping) address() (netip.Addr, error) {
 	return a.Unmap().WithZone(""), err
 }
 
-// Pod is what host ports need to know of a pod.
+// Pod describes a pod for its host port rules.
 type Pod struct {
-	Container string // the id that the runtime gave its sandbox; rules carry it
-	Interface string // the host's end of its pair, see [InterfaceName]
+	Container string // the runtime's sandbox ID, stored in the rules' comments
+	Interface string // the host end of its veth pair, see [InterfaceName]
 	Addresses []PodAddress
 	Ports     []PortMapping
 }
 
-// PodAddress is one of a pod's addresses, at most one a family.
+// PodAddress is one of a pod's addresses. A pod has at most one per family.
 type PodAddress struct{ IP, Gateway netip.Addr }
 
-// portRule is a rule as it should be.
+// portRule is a desired rule.
 type portRule struct {
 	chain *nftables.Chain
 	match []expr.Any
@@ -103,17 +103,18 @@ func portRules(p Pod) []portRule {
 		if !mapped {
 			continue
 		}
-		// A pod that reaches itself by its host port would answer itself.
+		// Without masquerading, a pod that connects to its own host port would answer itself
+		// directly.
 		add(f.hairpin(), within(f.src, only(a.IP), expr.CmpOpEq), within(f.dst, only(a.IP), expr.CmpOpEq), []expr.Any{&expr.Masq{}})
-		if f.loopbackForwards() { // a pod cannot answer what seems to come from its own 127.0.0.1
+		if f.loopbackForwards() { // a pod cannot answer a packet with the source 127.0.0.1
 			add(f.hairpin(), within(f.src, f.loopback, expr.CmpOpEq), within(f.dst, only(a.IP), expr.CmpOpEq), []expr.Any{&expr.Masq{}})
 		}
 	}
 	return rules
 }
 
-// loopbackForwards tells whether the kernel can route what the node says to a
-// loopback address of its own to a pod. For IPv6 it cannot.
+// loopbackForwards reports whether the kernel can route the node's packets for a loopback address
+// to a pod. For IPv6 it cannot.
 func (f family) loopbackForwards() bool { return f.protocol == unix.AF_INET }
 
 // chainID names a chain in the pods' tables.
@@ -122,7 +123,7 @@ type chainID struct {
 	name   string
 }
 
-// currentPortRules lists what is in the chains of host ports, by chain.
+// currentPortRules lists the existing host port rules, by chain.
 func currentPortRules(conn *nftables.Conn) (map[chainID][]*nftables.Rule, error) {
 	have := map[chainID][]*nftables.Rule{}
 	for _, f := range families() {
@@ -137,8 +138,7 @@ func currentPortRules(conn *nftables.Conn) (map[chainID][]*nftables.Rule, error)
 	return have, nil
 }
 
-// missing names the chains in which the container has not as many rules as it
-// should have.
+// missing names the chains in which the container has the wrong number of rules.
 func missing(container string, want []portRule, have map[chainID][]*nftables.Rule) []string {
 	balance := map[chainID]int{}
 	for _, r := range want {
@@ -161,10 +161,9 @@ func missing(container string, want []portRule, have map[chainID][]*nftables.Rul
 	return slices.Compact(names)
 }
 
-// OpenPorts forwards the host ports of pods. Rules that are there already are
-// left alone, so that it can be called again at any time, and it returns the
-// containers whose ports were not open as they should be. Pods whose interface
-// is gone have no ports.
+// OpenPorts forwards the host ports of pods. It keeps existing rules, so it can be called again at
+// any time. It returns the containers whose rules it had to write. It skips pods whose interface is
+// gone.
 func OpenPorts(pods ...Pod) (opened []string, err error) {
 	pods = slices.DeleteFunc(slices.Clone(pods), func(p Pod) bool { return len(portRules(p)) == 0 || !InterfaceExists(p.Interface) })
 	if len(pods) == 0 {
@@ -193,7 +192,7 @@ func OpenPorts(pods ...Pod) (opened []string, err error) {
 		}
 		changed, opened = append(changed, p), append(opened, p.Container)
 	}
-	if err := guardLoopback(conn); err != nil {
+	if err := protectLoopback(conn); err != nil {
 		return nil, err
 	}
 	if err := conn.Flush(); err != nil {
@@ -205,8 +204,8 @@ func OpenPorts(pods ...Pod) (opened []string, err error) {
 	}
 	for _, p := range changed {
 		forgetFlows(p.Ports)
-		// Whoever disconnects a pod removes its interface first and its rules
-		// after. One who did both before the rules were written did not see them.
+		// A pod's teardown removes its interface first and then its rules. If both happened before
+		// the rules above were written, they must be removed here.
 		if !InterfaceExists(p.Interface) {
 			errs = append(errs, ClosePorts(func(id string) bool { return id == p.Container }))
 		}
@@ -214,7 +213,7 @@ func OpenPorts(pods ...Pod) (opened []string, err error) {
 	return opened, errors.Join(errs...)
 }
 
-// CheckPorts says which host ports of the pod are not forwarded.
+// CheckPorts returns an error if a host port of the pod is not forwarded.
 func CheckPorts(p Pod) error {
 	conn, err := nftables.New()
 	if err != nil {
@@ -263,9 +262,9 @@ func removePortRules(conn *nftables.Conn, have map[chainID][]*nftables.Rule, mat
 	return nil
 }
 
-// forgetFlows ends what the kernel remembers of UDP flows to the ports, or
-// senders that never pause would go on to where the port led before. Without
-// the kernel's help, which is a module of its own, they do so until they pause.
+// forgetFlows deletes the conntrack entries of UDP flows to the ports. Otherwise a sender that
+// never pauses would keep reaching the port's old destination. That still happens if the kernel
+// lacks the module for deleting entries.
 func forgetFlows(ports []PortMapping) {
 	for _, p := range ports {
 		if number, _ := protocolNumber(p.Protocol); number != unix.IPPROTO_UDP {

@@ -16,40 +16,38 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Host ports answer on 127.0.0.1 too. For that the kernel has to route loopback
-// addresses over a pod's interface (route_localnet), which would let the pod
-// reach what listens on the node's own 127.0.0.1. Two things keep it out, each
-// on its own: a rule in the pods' table, for all interfaces, and a filter at the
-// interface. The filter stays when somebody flushes all tables of nftables, and
-// goes with the interface; the rule works where the kernel has no such filters.
+// Host ports also answer on 127.0.0.1. For that, the kernel must route loopback addresses over a
+// pod's interface (route_localnet), which would let the pod reach servers on the node's 127.0.0.1.
+// Two independent measures prevent that: a rule in the pods' table, for all interfaces, and a tc
+// filter on the interface. The filter survives a flush of all nftables tables, and is removed with
+// the interface. The rule works on kernels without such filters.
 
-// InterfaceName names the host's end of a pod's pair, so that it is found by the
-// container alone. The prefix is what NetworkManager and systemd leave alone,
-// the length what the kernel takes.
+// InterfaceName derives the name of the host end of a pod's veth pair from the container.
+// NetworkManager and systemd ignore interfaces with this prefix. The length is the kernel's limit.
 func InterfaceName(containerID, ifName string) string {
 	sum := sha256.Sum256([]byte(containerID + " " + ifName))
 	return "veth" + hex.EncodeToString(sum[:])[:11]
 }
 
-// InterfaceExists is also true when the kernel does not say.
+// InterfaceExists reports whether the interface exists. It also returns true if the lookup fails.
 func InterfaceExists(name string) bool {
 	_, err := netlink.LinkByName(name)
 	_, gone := errors.AsType[netlink.LinkNotFoundError](err)
 	return !gone
 }
 
-// guardLoopback drops packets for loopback addresses that come from outside,
-// before those for host ports become such.
-func guardLoopback(conn *nftables.Conn) error {
+// protectLoopback drops packets from outside to loopback addresses. It runs before the address
+// translation for host ports.
+func protectLoopback(conn *nftables.Conn) error {
 	f := families()[0]
-	guard := f.chain("guard", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
-	have, err := rulesOf(conn, guard)
+	chain := f.chain("guard", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw)
+	have, err := rulesOf(conn, chain)
 	if err != nil || len(have) > 0 {
 		return err
 	}
 	conn.AddTable(f.table)
 	conn.AddRule(&nftables.Rule{
-		Table: f.table, Chain: conn.AddChain(guard), UserData: noteData("loopback addresses are the node's own"),
+		Table: f.table, Chain: conn.AddChain(chain), UserData: noteData("loopback addresses are the node's own"),
 		Exprs: append(append([]expr.Any{
 			&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: registerA},
 			&expr.Cmp{Op: expr.CmpOpNeq, Register: registerA, Data: []byte("lo\x00")},
@@ -58,10 +56,10 @@ func guardLoopback(conn *nftables.Conn) error {
 	return nil
 }
 
-// routeLoopback lets packets between 127.0.0.1 and the pod pass the interface,
-// for host ports. The rule that guards loopback addresses must be there already.
+// routeLoopback allows packets between 127.0.0.1 and the pod on the interface, for host ports. The
+// rule of [protectLoopback] must already exist.
 func routeLoopback(ifName string) error {
-	// What the kernel cannot do for us the rule does alone.
+	// If the kernel does not support the filter, the nftables rule is enough.
 	if err := filterLoopback(ifName); err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EOPNOTSUPP) &&
 		!errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.EPERM) && !errors.Is(err, unix.ENOSYS) {
 		return err
@@ -77,13 +75,13 @@ func routeLoopback(ifName string) error {
 	return nil
 }
 
-// The filter's name is not like those of package ebpf, which removes its own.
+// The filter's name avoids the prefixes of package ebpf, which removes such filters.
 const (
 	loopbackFilter         = "loopback-guard"
 	loopbackFilterPriority = 1
 )
 
-// filterLoopback drops what comes in by the interface for a loopback address.
+// filterLoopback drops packets to loopback addresses that arrive on the interface.
 func filterLoopback(ifName string) error {
 	link, err := netlink.LinkByName(ifName)
 	if err != nil {
@@ -119,21 +117,21 @@ func filterLoopback(ifName string) error {
 		},
 		Fd: prog, Name: loopbackFilter, DirectAction: true,
 	}); err != nil {
-		return fmt.Errorf("keep %s from loopback addresses: %w", ifName, err)
+		return fmt.Errorf("block loopback addresses on %s: %w", ifName, err)
 	}
 	return nil
 }
 
-// instruction is one of eBPF's: an opcode, two registers, an offset, a number.
+// instruction is an eBPF instruction: an opcode, two registers, an offset and an immediate.
 type instruction struct {
 	code, registers uint8
 	offset          int16
 	imm             int32
 }
 
-// loadLoopbackFilter loads the filter's program: it drops an IPv4 packet whose
-// destination begins with 127, and leaves all others to who comes next. So few
-// instructions are worth no compiler, and the plugin stays small.
+// loadLoopbackFilter loads a program that drops IPv4 packets to 127.0.0.0/8 and passes all others
+// to the next filter. It is written as bytecode because it is tiny, and this keeps the plugin
+// small.
 func loadLoopbackFilter() (fd int, err error) {
 	const (
 		destination = 14 + 16 // behind the Ethernet header

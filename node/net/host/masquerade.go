@@ -14,7 +14,7 @@ import (
 const Table = "moot_cni"
 
 const (
-	masqueradeChain = "leaving" // masquerade is a word of the language
+	masqueradeChain = "leaving" // "masquerade" is an nft keyword
 	maxNote         = 128       // the longest comment that nft prints
 )
 
@@ -22,11 +22,10 @@ func (f family) leaving() *nftables.Chain {
 	return f.chain(masqueradeChain, nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
 }
 
-// Masquerade gives packets from each of subnets, the node's own pod networks at
-// most one a family, the node's address when they leave for anywhere but
-// clusters and multicast groups. Addresses of this node itself are not left
-// for; those of other nodes are, for only pods are known there by their
-// addresses for certain.
+// Masquerade replaces the source of packets from subnets with the node's address, unless they go to
+// clusters or a multicast group. subnets are the node's pod networks, at most one per family.
+// Packets to this node's own addresses are not affected. Packets to other nodes' addresses are
+// masqueraded, because only traffic between pods is sure to be routed back.
 func Masquerade(subnets, clusters []netip.Prefix) error {
 	conn, err := nftables.New()
 	if err != nil {
@@ -61,15 +60,14 @@ func Masquerade(subnets, clusters []netip.Prefix) error {
 	return nil
 }
 
-// Clear removes the pods' tables, with what the plugin has in them: no pod of
-// this network may be left.
+// Clear removes the pods' tables, including the plugin's rules. No pod may still use this network.
 func Clear() error {
 	conn, err := nftables.New()
 	if err != nil {
 		return fmt.Errorf("open nftables: %w", err)
 	}
 	for _, f := range families() {
-		// Added first: to delete what is not there would fail.
+		// Add the table first, because deleting a missing table fails.
 		conn.DelTable(conn.AddTable(f.table))
 	}
 	if err := conn.Flush(); err != nil {
@@ -87,7 +85,7 @@ func noteOf(subnet netip.Prefix, kept []netip.Prefix) string {
 	return note[:min(len(note), maxNote)]
 }
 
-// Masquerades tells whether the rules of subnets are there.
+// Masquerades reports whether the rules for subnets exist.
 func Masquerades(subnets []netip.Prefix) (bool, error) {
 	conn, err := nftables.New()
 	if err != nil {

@@ -55,7 +55,7 @@ func familyOf(a netip.Addr) family {
 	return families()[0]
 }
 
-// is tells whether the address is of the family.
+// is reports whether the address belongs to the family.
 func (f family) is(a netip.Addr) bool { return a.Is6() == (f.protocol == unix.AF_INET6) }
 
 func (f family) chain(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority *nftables.ChainPriority) *nftables.Chain {
@@ -78,9 +78,8 @@ func within(offset uint32, p netip.Prefix, op expr.CmpOp) []expr.Any {
 // only is the network of one address.
 func only(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
-// hostPort matches a packet to the mapped port of the node. The gateway's
-// address is not one of the node's for this: DNS listens there, and a pod that
-// has port 53 of the node must not get what pods ask it.
+// hostPort matches packets to the mapped port of the node. It excludes the gateway address: DNS
+// listens there, and a pod with host port 53 must not receive the other pods' queries.
 func (f family) hostPort(p PortMapping, gateway netip.Addr) []expr.Any {
 	var match []expr.Any
 	if ip, _ := p.address(); ip.IsValid() && !ip.IsUnspecified() {
@@ -160,7 +159,7 @@ func comment(r *nftables.Rule) string {
 	return s
 }
 
-// rulesOf lists a chain; one that is not there has none.
+// rulesOf lists a chain's rules. A missing chain has none.
 func rulesOf(conn *nftables.Conn, c *nftables.Chain) ([]*nftables.Rule, error) {
 	rules, err := conn.GetRules(c.Table, c)
 	if errors.Is(err, syscall.ENOENT) {

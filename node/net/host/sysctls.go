@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// Sysctls lists the settings that [Forward] changes, by itself or because the
-// kernel does with it, as paths below /proc/sys with the values they get. A
-// caller that will undo it records them first.
+// Sysctls lists the settings that [Forward] changes, directly or as a side effect in the kernel. It
+// maps paths below /proc/sys to their new values. To undo the change later, record the old values
+// first.
 func Sysctls() map[string]string {
 	const root = "/proc/sys/"
 	wanted := map[string]string{"net/ipv4/ip_forward": "1", "net/ipv4/conf/all/accept_redirects": "0"}

@@ -16,15 +16,15 @@ import (
 // kube-proxy, the CNI's portmap plugin, wg-quick and Tailscale use other bits.
 const TunnelMark = 0x1000
 
-// Tunnel selects the connections to other nodes' own addresses that go through an encrypting
-// device, in one address family.
+// Tunnel selects the connections to other nodes' own addresses that go through the WireGuard
+// interface, in one address family.
 //
-// The side that opens a connection decides, and the other answers the way it was asked. So
-// open connections stay as they are, and a machine whose daemon has not started yet can still
-// connect to the others.
+// The side that opens a connection decides, and the other side answers on the same path. So open
+// connections are not affected, and a machine whose daemon has not started yet can still connect to
+// the others.
 type Tunnel struct {
 	Device string
-	Port   int          // UDP port that the device sends from
+	Port   int          // UDP source port of the interface
 	Own    netip.Addr   // this node's address; other nodes see it as the source
 	Pods   netip.Prefix // this node's pods
 	Nodes  []netip.Addr // the other nodes
@@ -80,8 +80,8 @@ func (t Tunnel) Mark() error {
 	open := []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: opening.Name}}
 	skip := []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}
 
-	// The kernel takes an open connection for new when it begins to track it, and the host's has
-	// segments that are too big for the device.
+	// The kernel treats an established connection as new when it begins to track it. Skip those of
+	// the host: their segments are too big for the interface.
 	rule(opening, within(f.src, only(t.Own), expr.CmpOpEq), tcpFlags(flagSYN|flagACK, expr.CmpOpNeq, flagSYN), skip)
 	rule(opening, hasPort(unix.IPPROTO_UDP, sourcePort, t.Port), skip)
 	for _, number := range t.Except {
@@ -100,14 +100,15 @@ func (t Tunnel) Mark() error {
 		rule(local, isNew, within(f.src, only(t.Own), expr.CmpOpEq), toNode, open)
 	}
 	rule(local, marked, toNode, markPacket())
-	// The kernel tells itself when a packet is too big for the device, and would apply that
-	// to the direct path to the node, from which the device's MTU is derived.
+	// The kernel sends itself an ICMP error when a packet is too big for the interface. It would
+	// apply that to the direct path to the node, from which the interface's MTU is derived.
 	rule(local, marked, hasBit(expr.CtKeySTATE, expr.CtStateBitRELATED), byDevice(expr.MetaKeyOIFNAME, "lo"),
 		[]expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}})
 	// Sockets size their segments by the direct path.
 	rule(leaving, marked, byDevice(expr.MetaKeyOIFNAME, t.Device), clampMSS())
 
-	// Masquerading would choose the device's address, which servers' allow lists do not have.
+	// Masquerading would choose the interface's address, which is not in the allow lists of
+	// servers.
 	rule(source, marked, fromPod, toNode, []expr.Any{
 		&expr.Immediate{Register: registerA, Data: t.Own.AsSlice()},
 		&expr.NAT{Type: expr.NATTypeSourceNAT, Family: f.protocol, RegAddrMin: registerA},
@@ -125,10 +126,10 @@ func flushTunnel(conn *nftables.Conn) error {
 func (f family) replaceSet(conn *nftables.Conn, name string, addrs []netip.Addr) (*nftables.Set, error) {
 	set := &nftables.Set{Table: f.table, Name: name, KeyType: f.address}
 	if err := conn.AddSet(set, nil); err != nil {
-		return nil, fmt.Errorf("make set %s: %w", name, err)
+		return nil, fmt.Errorf("create set %s: %w", name, err)
 	}
 	conn.FlushSet(set)
-	for chunk := range slices.Chunk(addrs, 256) { // a message holds so many
+	for chunk := range slices.Chunk(addrs, 256) { // keeps each netlink message small enough
 		var elements []nftables.SetElement
 		for _, a := range chunk {
 			elements = append(elements, nftables.SetElement{Key: a.AsSlice()})

@@ -106,7 +106,7 @@ func (a *Agent) release(hold func(question) bool) {
 		if !hold(q) {
 			return time.Now().After(q.until)
 		}
-		q.answer <- host.PoliciesHold // has room
+		q.answer <- host.PoliciesEnforced // has room
 		return true
 	})
 }

@@ -7,9 +7,9 @@ type Mode string
 
 // The modes.
 const (
-	Auto  Mode = "auto" // derived from the node's other settings; a [Reserver] needs one of the other two
+	Auto  Mode = "auto"  // derived from the node's other settings; a [Reserver] needs one of the other two
 	Nodes Mode = "nodes" // Services use this node's address, and those of other nodes in this mode
-	None  Mode = "none" // Services do not use this node's address
+	None  Mode = "none"  // Services do not use this node's address
 )
 
 // String returns the mode's name.

@@ -26,7 +26,7 @@ import (
 
 const (
 	settle = 20 * time.Millisecond // changes within this time are batched
-	retry  = 5 * time.Second // delay if a wanted port is in use or the Node could not be written
+	retry  = 5 * time.Second       // delay if a wanted port is in use or the Node could not be written
 )
 
 // Config configures a [Reserver].

@@ -21,7 +21,7 @@ type use int
 const (
 	reserved use = iota // by a socket
 	served              // by a pod of the Service, on the host's network
-	refused // a pod outside the Service uses it as hostPort
+	refused             // a pod outside the Service uses it as hostPort
 )
 
 // wanted returns the state of each port that Services want on a node with these pods. Services with
@@ -66,10 +66,10 @@ func selects(s *corev1.Service, pod *corev1.Pod) bool {
 
 // table holds the reservations of this node.
 type table struct {
-	addrs []netip.Addr
-	never []loadbalancer.Port // the daemon's own ports
-	start time.Time // boot time of the machine
-	reservations  map[loadbalancer.Port]reservation
+	addrs        []netip.Addr
+	never        []loadbalancer.Port // the daemon's own ports
+	start        time.Time           // boot time of the machine
+	reservations map[loadbalancer.Port]reservation
 	// used is when another program was last seen using a wanted port.
 	used map[loadbalancer.Port]time.Time
 }

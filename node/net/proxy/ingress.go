@@ -13,13 +13,17 @@ import (
 // would take over every port at every address, even where another program uses it.
 type ingressFilter struct{ proxy.Provider }
 
-func (c ingressFilter) OnServiceAdd(s *corev1.Service) { c.Provider.OnServiceAdd(withCompleteIngress(s)) }
+func (c ingressFilter) OnServiceAdd(s *corev1.Service) {
+	c.Provider.OnServiceAdd(withCompleteIngress(s))
+}
 
 func (c ingressFilter) OnServiceUpdate(before, after *corev1.Service) {
 	c.Provider.OnServiceUpdate(withCompleteIngress(before), withCompleteIngress(after))
 }
 
-func (c ingressFilter) OnServiceDelete(s *corev1.Service) { c.Provider.OnServiceDelete(withCompleteIngress(s)) }
+func (c ingressFilter) OnServiceDelete(s *corev1.Service) {
+	c.Provider.OnServiceDelete(withCompleteIngress(s))
+}
 
 func withCompleteIngress(s *corev1.Service) *corev1.Service {
 	lacks := func(i corev1.LoadBalancerIngress) bool {

@@ -23,9 +23,9 @@ import (
 // plane is a data plane: a proxy.Provider with the lifecycle functions that upstream lacks.
 type plane struct {
 	proxy.Provider
-	ready <-chan struct{} // closed when the initial Services are served
+	ready <-chan struct{}                 // closed when the initial Services are served
 	run   func(ctx context.Context) error // blocks until ctx ends
-	lost  func([]lostEndpoint) // receives the endpoints on unreachable nodes; may be nil
+	lost  func([]lostEndpoint)            // receives the endpoints on unreachable nodes; may be nil
 	close func()
 }
 

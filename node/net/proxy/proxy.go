@@ -49,11 +49,11 @@ type Mode string
 
 // The modes.
 const (
-	Auto     Mode = "auto" // the first of the next three that works
+	Auto     Mode = "auto"     // the first of the next three that works
 	EBPF     Mode = "ebpf"     // needs cgroup v2 and a bpffs
 	NFTables Mode = "nftables" // needs the nft binary, 1.0.1 or later
 	IPTables Mode = "iptables" // needs the iptables binary
-	None     Mode = "none" // other software serves Services
+	None     Mode = "none"     // other software serves Services
 )
 
 // Modes returns all modes.
@@ -82,13 +82,13 @@ type Config struct {
 	Kubeconfig   string         // needs what the ClusterRole system:node-proxier grants
 	Mode         Mode
 
-	Pins    string // directory on a bpffs for the pinned programs and maps
+	Pins    string                  // directory on a bpffs for the pinned programs and maps
 	NoTCX   bool                    // as on kernels before 6.6
-	XDP     bool // forward external traffic in the network driver
-	Overlay []string // interfaces of the pod network between nodes
-	Homes   []balance.Home // node-local Services, which this daemon serves itself
+	XDP     bool                    // forward external traffic in the network driver
+	Overlay []string                // interfaces of the pod network between nodes
+	Homes   []balance.Home          // node-local Services, which this daemon serves itself
 	Doubts  func() map[string]Doubt // returns the suspect and dead nodes, by name
-	Changed <-chan struct{} // signals that this result may have changed
+	Changed <-chan struct{}         // signals that this result may have changed
 
 	// DeadAPIs lists the API servers of dead members. Clients that were sent to one while this
 	// daemon restarted are disconnected. They need a separate list because their endpoints have no

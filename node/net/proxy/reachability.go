@@ -38,9 +38,9 @@ type reachabilityFilter struct {
 	// others. It is called after the provider was updated, and must not block.
 	lost func([]lostEndpoint)
 
-	mu     sync.Mutex
+	mu          sync.Mutex
 	unreachable map[string]Doubt // by node
-	slices map[types.NamespacedName]map[string]*trackedSlice
+	slices      map[types.NamespacedName]map[string]*trackedSlice
 }
 
 // lostEndpoint is one address of a pod on an unreachable node.

@@ -23,7 +23,7 @@ type withSCTP struct {
 
 	mu             sync.Mutex
 	sctp           proxy.Provider // nil until it is needed
-	err            error // result of start, which is tried once
+	err            error          // result of start, which is tried once
 	topology       map[string]string
 	servicesSynced bool
 	slicesSynced   bool

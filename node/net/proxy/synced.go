@@ -15,7 +15,7 @@ type syncWatch struct {
 
 	mu               sync.Mutex
 	services, slices bool
-	called             bool
+	called           bool
 }
 
 func newSyncWatch(done func()) *syncWatch { return &syncWatch{done: done} }

@@ -17,30 +17,30 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )
 
-// Process is the name by which the program knows that it is to encrypt.
+// Process is the argv[0] that makes the helper binary run WireGuard.
 const Process = "moot-wireguard"
 
 const (
-	startWithin = 10 * time.Second // of the process
-	endWithin   = 2 * time.Second  // likewise
+	startWithin = 10 * time.Second // timeout for the process to start
+	endWithin   = 2 * time.Second  // timeout for the process to exit
 	sockets     = "/var/run/wireguard"
 	tunFile     = "/dev/net/tun"
 )
 
-// Device is this node's end.
+// Device is this node's WireGuard interface.
 type Device struct {
-	Name    string // of the network device
-	Program string // encrypts where the kernel cannot
-	LogFile string // of that program
+	Name    string // of the interface
+	Program string // binary that runs WireGuard if the kernel lacks it
+	LogFile string // log file of that binary
 
 	announced map[Key]netip.AddrPort // where peers were said to be
 }
 
-// ErrUnsupported says that neither the kernel nor a program can encrypt here.
+// ErrUnsupported means that WireGuard works neither in the kernel nor in user space.
 var ErrUnsupported = errors.New("this kernel has neither WireGuard nor TUN devices")
 
-// Supported says whether this machine can encrypt: by a process at a TUN device, if not by
-// the kernel.
+// Supported reports whether this machine can run WireGuard, in the kernel or in a process with a
+// TUN interface.
 func Supported() bool {
 	tun, err := os.OpenFile(tunFile, os.O_RDWR, 0) // loads the kernel's module, if there is one
 	if err == nil {
@@ -50,7 +50,7 @@ func Supported() bool {
 	return netlink.LinkAdd(link) == nil && netlink.LinkDel(link) == nil
 }
 
-// Ensure makes the network device unless it is there.
+// Ensure creates the interface unless it exists.
 func (d *Device) Ensure() (netlink.Link, error) {
 	link, err := netlink.LinkByName(d.Name)
 	if err == nil {
@@ -69,7 +69,8 @@ func (d *Device) Ensure() (netlink.Link, error) {
 	return netlink.LinkByName(d.Name)
 }
 
-// start runs the program, which outlives the daemon, and returns when it has made the device.
+// start runs the userspace implementation, which outlives the daemon. It returns when the interface
+// exists.
 func (d *Device) start() error {
 	if !Supported() {
 		return ErrUnsupported
@@ -101,7 +102,7 @@ func (d *Device) start() error {
 			said, _ := os.ReadFile(d.LogFile)
 			return fmt.Errorf("%s: %w: %s", Process, err, strings.TrimSpace(string(said)))
 		case <-late.C:
-			return errors.Join(fmt.Errorf("%s does not serve its device within %s", Process, startWithin), cmd.Process.Kill())
+			return errors.Join(fmt.Errorf("%s did not create its interface within %s", Process, startWithin), cmd.Process.Kill())
 		case <-look.C:
 			if _, err := d.read(); err == nil {
 				return nil
@@ -110,7 +111,7 @@ func (d *Device) start() error {
 	}
 }
 
-// ByKernel says whether the kernel encrypts, and not a process.
+// ByKernel reports whether the kernel implements the interface, rather than a process.
 func ByKernel(link netlink.Link) bool { return link.Type() == "wireguard" }
 
 func (d *Device) read() (*wgtypes.Device, error) {
@@ -122,7 +123,7 @@ func (d *Device) read() (*wgtypes.Device, error) {
 	return client.Device(d.Name)
 }
 
-// Remove takes the device away, and returns once a process that served it has ended.
+// Remove deletes the interface, and waits until its process, if any, has exited.
 func (d *Device) Remove() error {
 	link, err := netlink.LinkByName(d.Name)
 	if _, missing := errors.AsType[netlink.LinkNotFoundError](err); missing {
@@ -138,9 +139,9 @@ func (d *Device) Remove() error {
 	defer look.Stop()
 	for late := time.Now().Add(endWithin); time.Now().Before(late); <-look.C {
 		if _, err := os.Lstat(filepath.Join(sockets, d.Name+".sock")); errors.Is(err, fs.ErrNotExist) {
-			break // it is the last that the process removes
+			break // the process removes its socket last
 		}
 	}
-	_ = os.Remove(sockets) // unless others have theirs there
+	_ = os.Remove(sockets) // fails if other programs have sockets there
 	return nil
 }

@@ -1,8 +1,8 @@
-// Package wireguard keeps this node's end of the encrypted connections between nodes: a key,
-// a network device, and what the device knows of the other nodes.
+// Package wireguard manages this node's end of the encrypted connections between nodes: its key,
+// its interface and the interface's peers.
 //
-// Data flow: [Device.Ensure] makes the device, by the kernel's WireGuard or, where there is
-// none, by a process that goes on without the daemon. [Device.Sync] compares what the device
-// knows with what it should, and changes only the difference, so that open connections go on.
-// Who the other nodes are, and what is sent to them through the device, is for the caller.
+// Data flow: [Device.Ensure] creates the interface, with the kernel's WireGuard or else with a
+// process that outlives the daemon. [Device.Sync] applies only the difference between the current
+// and the desired peers, so open connections survive. The caller chooses the peers and routes
+// traffic to the interface.
 package wireguard

@@ -17,7 +17,7 @@ type Key = wgtypes.Key
 // ParseKey reads a key as text.
 func ParseKey(text string) (Key, error) { return wgtypes.ParseKey(text) }
 
-// LoadKey reads this node's private key. The first time it makes one.
+// LoadKey reads this node's private key. It creates one if the file does not exist.
 func LoadKey(file string) (Key, error) {
 	data, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -28,7 +28,7 @@ func LoadKey(file string) (Key, error) {
 	}
 	key, err := wgtypes.ParseKey(strings.TrimSpace(string(data)))
 	if err != nil {
-		return Key{}, fmt.Errorf("read %s: %w; delete it, and the next start makes a new one", file, err)
+		return Key{}, fmt.Errorf("read %s: %w; delete it, and the next start creates a new one", file, err)
 	}
 	return key, nil
 }
@@ -37,7 +37,7 @@ func LoadKey(file string) (Key, error) {
 func NewKey(file string) (Key, error) {
 	key, err := wgtypes.GeneratePrivateKey()
 	if err != nil {
-		return Key{}, fmt.Errorf("make key: %w", err)
+		return Key{}, fmt.Errorf("generate key: %w", err)
 	}
 	if err := WriteFile(file, []byte(key.String()+"\n")); err != nil {
 		return Key{}, fmt.Errorf("write key: %w", err)
@@ -45,7 +45,8 @@ func NewKey(file string) (Key, error) {
 	return key, nil
 }
 
-// WriteFile replaces a file that only root may read, in one step.
+// WriteFile atomically replaces a file that only its owner may read. It creates the directory if
+// needed.
 func WriteFile(file string, data []byte) (err error) {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return err

@@ -20,16 +20,16 @@ import (
 	"github.com/mootkube/moot/node/reset"
 )
 
-// What the daemon makes on a host, by name. make accept-hosts finds one that is
-// missing here.
+// The interfaces and tables that the daemon creates on a host. "make accept-hosts" detects a
+// missing entry.
 var (
-	ownDevices = []string{OverlayLink, WireGuardLink, "moot-standin", "moot-standin6"} // the latter of node/address
-	ownTables  = []string{host.Table, guardTable}
+	ownDevices = []string{OverlayLink, WireGuardLink, "moot-standin", "moot-standin6"} // node/address creates the last two
+	ownTables  = []string{host.Table, overlayFilterTable}
 )
 
-// Remains lists what agents and the plugin left on this host: devices, addresses,
-// routes, firewall rules and files. Of cfg it needs the cluster's networks and the
-// paths. Pods must be gone, or have another plugin's network, when it is removed.
+// Remains lists the leftovers of the agent and the plugin on this host: interfaces, addresses,
+// routes, firewall rules and files. It uses only the cluster CIDRs and the paths of cfg. Before
+// they are removed, pods must be gone or use another CNI plugin.
 func Remains(ctx context.Context, cfg Config) ([]reset.Item, error) {
 	var items []reset.Item
 	add := func(name string, remove func(context.Context) error) {
@@ -74,10 +74,10 @@ func Remains(ctx context.Context, cfg Config) ([]reset.Item, error) {
 		add("nftables table "+table.Name+" ("+familyNames[table.Family]+")", func(context.Context) error { return removeTable(table) })
 	}
 	items = append(items, reset.File("pod network configuration", cfg.CNIConfFile)...)
-	if notes := cfg.notes(); len(notes) > 0 {
-		add(fmt.Sprintf("notes on the networks of %d pods in %s", len(notes), cfg.CNICacheDir), func(context.Context) error {
+	if cacheFiles := cfg.cacheFiles(); len(cacheFiles) > 0 {
+		add(fmt.Sprintf("CNI cache files of %d pods in %s", len(cacheFiles), cfg.CNICacheDir), func(context.Context) error {
 			var errs []error
-			for _, note := range notes {
+			for _, note := range cacheFiles {
 				errs = append(errs, os.Remove(note))
 			}
 			return errors.Join(errs...)
@@ -86,23 +86,23 @@ func Remains(ctx context.Context, cfg Config) ([]reset.Item, error) {
 	return items, nil
 }
 
-// notes are the container runtime's of pods that were connected by our plugin.
-func (c *Config) notes() []string {
-	notes, _ := filepath.Glob(filepath.Join(c.CNICacheDir, "results", networkName+"-*")) // the pattern is good
-	return notes
+// cacheFiles lists the container runtime's CNI cache files for pods on Moot's network.
+func (c *Config) cacheFiles() []string {
+	cacheFiles, _ := filepath.Glob(filepath.Join(c.CNICacheDir, "results", networkName+"-*")) // the pattern is good
+	return cacheFiles
 }
 
-// Files are all that the pod network has in directories that others use too.
-func (c *Config) Files() []string { return append(c.notes(), c.CNIConfFile) }
+// Files lists the pod network's files in directories shared with other programs.
+func (c *Config) Files() []string { return append(c.cacheFiles(), c.CNIConfFile) }
 
-// Directories are those directories.
+// Directories lists the shared directories that contain [Config.Files].
 func (c *Config) Directories() []string {
 	dir := filepath.Dir(c.CNIConfFile)
 	return []string{filepath.Dir(dir), dir, c.CNICacheDir, filepath.Join(c.CNICacheDir, "results")}
 }
 
-// ConfiguredClusters are the networks of all pods of the cluster, as the plugin's
-// configuration has them; none if there is none to read.
+// ConfiguredClusters reads the cluster CIDRs from the CNI configuration. It returns nil if the file
+// cannot be read.
 func ConfiguredClusters(confFile string) []netip.Prefix {
 	var conf conflist
 	if data, err := os.ReadFile(confFile); err != nil || json.Unmarshal(data, &conf) != nil {
@@ -128,8 +128,8 @@ func OthersRoute() bool {
 	})
 }
 
-// findDevices lists this host's devices that are ours, and the gateway addresses on
-// the loopback interface. The host's ends of pods' pairs have the same addresses.
+// findDevices lists Moot's interfaces on this host, and the gateway addresses on the loopback
+// interface. It recognizes the veths of pods by the same addresses.
 func findDevices(clusters []netip.Prefix) (devices, gateways []string, err error) {
 	all, err := netlink.LinkList()
 	if err != nil {
@@ -198,7 +198,7 @@ func removeTable(table *nftables.Table) error {
 	if err != nil {
 		return fmt.Errorf("open nftables: %w", err)
 	}
-	// Added first: to delete what is not there would fail.
+	// Add the table first, because deleting a missing table fails.
 	conn.DelTable(conn.AddTable(&nftables.Table{Name: table.Name, Family: table.Family}))
 	if err := conn.Flush(); err != nil {
 		return fmt.Errorf("remove nftables table %s: %w", table.Name, err)

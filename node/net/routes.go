@@ -12,12 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// routeProtocol marks our routes in the kernel's table ("proto 77" in ip
-// route): whatever else is there is left alone.
+// routeProtocol marks Moot's routes ("proto 77" in ip route). All other routes are left alone.
 const routeProtocol netlink.RouteProtocol = 77
 
-// setGateway gives the loopback interface the gateway addresses of the node's
-// pod networks, and takes away those of networks it no longer has.
+// setGateway adds the gateway addresses of the node's pod networks to the loopback interface, and
+// removes those of previous networks.
 func setGateway(cluster []netip.Prefix, want []netip.Addr) error {
 	lo, err := netlink.LinkByName("lo")
 	if err != nil {
@@ -61,7 +60,7 @@ func setGateway(cluster []netip.Prefix, want []netip.Addr) error {
 	return nil
 }
 
-// deviceIndexes has the devices of ours that are there.
+// deviceIndexes holds the indexes of Moot's existing interfaces.
 type deviceIndexes map[device]int
 
 func (d deviceIndexes) of(index int) device {
@@ -73,7 +72,7 @@ func (d deviceIndexes) of(index int) device {
 	return byLink
 }
 
-// encryptingDevice has the device that encrypts, if it is there.
+// encryptingDevice returns the index of the WireGuard interface, if it exists.
 func encryptingDevice() deviceIndexes {
 	devices := deviceIndexes{}
 	if link, err := netlink.LinkByName(WireGuardLink); err == nil {
@@ -90,11 +89,11 @@ func syncRoutes(table int, plan routePlan, devices deviceIndexes) error {
 	if err != nil {
 		return err
 	}
-	set, remove := diffRoutes(plan.settled(have), have)
+	set, remove := diffRoutes(plan.desired(have), have)
 	return applyRoutes(table, set, remove, devices)
 }
 
-// ourRoutes reads back the routes that we set.
+// ourRoutes reads Moot's routes from the kernel.
 func ourRoutes(table int, devices deviceIndexes) (map[netip.Prefix]hop, error) {
 	list, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{Protocol: routeProtocol, Table: table}, netlink.RT_FILTER_PROTOCOL|netlink.RT_FILTER_TABLE)
 	if err != nil {
@@ -116,8 +115,8 @@ func ourRoutes(table int, devices deviceIndexes) (map[netip.Prefix]hop, error) {
 	return have, nil
 }
 
-// applyRoutes changes the kernel's table. It goes on past a route the kernel
-// refuses, so that one unreachable node does not cut off the others.
+// applyRoutes changes the kernel's table. It continues after a rejected route, so that one
+// unreachable node does not affect the others.
 func applyRoutes(table int, set map[netip.Prefix]hop, remove []netip.Prefix, devices deviceIndexes) error {
 	var errs []error
 	for _, cidr := range remove {
@@ -133,7 +132,7 @@ func applyRoutes(table int, set map[netip.Prefix]hop, remove []netip.Prefix, dev
 			route.LinkIndex, route.Flags = devices[byOverlay], int(netlink.FLAG_ONLINK)
 		case byWireGuard:
 			route.LinkIndex, route.Scope = devices[byWireGuard], netlink.SCOPE_LINK
-			if route.LinkIndex == 0 { // never in plain text, by the default route for one
+			if route.LinkIndex == 0 { // never fall back to plain text, such as through the default route
 				route.Type, route.Scope, next.src = unix.RTN_UNREACHABLE, netlink.SCOPE_UNIVERSE, netip.Addr{}
 			}
 		}

@@ -30,9 +30,11 @@ func TestPodsDoNotReachTheMembersPort(t *testing.T) {
 			members = append(members, netip.AddrPortFrom(a, 7))
 		}
 	}
-	shield := func() {
+	blockMemberPort := func() {
 		t.Helper()
-		if err := s.in("n1", func() error { return host.Shield(s.peers[0].podCIDRs, s.nodes["n1"].cfg.ClusterCIDRs, 7, members) }); err != nil {
+		if err := s.in("n1", func() error {
+			return host.BlockMemberPorts(s.peers[0].podCIDRs, s.nodes["n1"].cfg.ClusterCIDRs, 7, members)
+		}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -41,10 +43,10 @@ func TestPodsDoNotReachTheMembersPort(t *testing.T) {
 			t.Fatalf("a pod does not reach %s before", to)
 		}
 	}
-	shield()
-	shield() // nothing to do
+	blockMemberPort()
+	blockMemberPort() // nothing to do
 	s.sh("ip netns exec %sn1 nft flush ruleset", s.id)
-	shield()
+	blockMemberPort()
 	s.ip("n1", "addr add 192.0.2.9/32 dev eth0")
 	for _, to := range []string{"10.1.0.1", "fd01::1", "10.2.0.2", "fd02::2", "10.42.0.1", "192.0.2.9"} {
 		if reaches("p1", addr(to)) {

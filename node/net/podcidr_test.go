@@ -26,12 +26,12 @@ func TestPartOf(t *testing.T) {
 		{"fd42::/48", 65535, "fd42:0:0:ffff::/64"},
 		{"fd42:0:0:ff00::/56", 255, "fd42:0:0:ffff::/64"},
 	} {
-		if got := partOf(cidr(c.cluster), c.n); got != cidr(c.want) {
+		if got := subnetOf(cidr(c.cluster), c.n); got != cidr(c.want) {
 			t.Errorf("part %d of %s is %s, want %s", c.n, c.cluster, got, c.want)
 		}
 	}
 	for cluster, want := range map[string]int{"10.42.0.0/16": 256, "10.42.0.0/22": 4, "fd42::/48": 65536, "fd00::/8": 65536, "fd42::/64": 1} {
-		if got := parts(cidr(cluster)); got != want {
+		if got := subnetCount(cidr(cluster)); got != want {
 			t.Errorf("%s has %d parts, want %d", cluster, got, want)
 		}
 	}
@@ -60,7 +60,7 @@ func TestClaim(t *testing.T) {
 		peers := append([]peer{testPeer("self", 3, "", c.own...)}, c.others...)
 		for range 5 {
 			rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
-			want, full := claim("self", c.number, []netip.Prefix{v4, v6}, peers)
+			want, full := choosePodCIDRs("self", c.number, []netip.Prefix{v4, v6}, peers)
 			if !slices.Equal(text(want), c.want) || len(full) != c.full {
 				t.Fatalf("%s: claims %v, full %v, want %v", name, want, full, c.want)
 			}
@@ -81,7 +81,7 @@ func TestClaimsSettle(t *testing.T) {
 			for round := 0; ; round++ {
 				changed := false
 				for _, i := range r.Perm(len(nodes)) {
-					want, full := claim(nodes[i].name, number[nodes[i].name], cluster, nodes)
+					want, full := choosePodCIDRs(nodes[i].name, number[nodes[i].name], cluster, nodes)
 					if len(full) > 0 {
 						t.Fatalf("seed %d: no part left for %s", seed, nodes[i].name)
 					}
@@ -156,7 +156,7 @@ func TestStraysOf(t *testing.T) {
 		pod("z", "10.42.1.8", func(p *corev1.Pod) { p.DeletionTimestamp = &metav1.Time{} }),
 	}
 	var got []string
-	for _, p := range straysOf(pods, []netip.Prefix{cidr("10.42.2.0/24")}, []netip.Prefix{cidr("10.42.0.0/16")}) {
+	for _, p := range stalePodsOf(pods, []netip.Prefix{cidr("10.42.2.0/24")}, []netip.Prefix{cidr("10.42.0.0/16")}) {
 		got = append(got, p.Name)
 	}
 	if want := []string{"z", "a", "b"}; !slices.Equal(got, want) {

@@ -13,11 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const shieldChain = "members"
+const membersChain = "members"
 
-// Shield drops what pods in subnets, the node's own pod networks, send to ports of members.
-// What pods anywhere in clusters send to the port of this node is dropped at all its addresses.
-func Shield(subnets, clusters []netip.Prefix, own int, members []netip.AddrPort) error {
+// BlockMemberPorts drops packets from subnets, the node's pod networks, to the ports of members. It
+// also drops packets from any pod in clusters to the port own, at every address of this node.
+func BlockMemberPorts(subnets, clusters []netip.Prefix, own int, members []netip.AddrPort) error {
 	conn, err := nftables.New()
 	if err != nil {
 		return fmt.Errorf("open nftables: %w", err)
@@ -28,7 +28,7 @@ func Shield(subnets, clusters []netip.Prefix, own int, members []netip.AddrPort)
 	members = slices.Compact(members)
 	for _, subnet := range subnets {
 		f := familyOf(subnet.Addr())
-		chain := f.chain(shieldChain, nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityFilter)
+		chain := f.chain(membersChain, nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityFilter)
 		have, err := rulesOf(conn, chain)
 		if err != nil {
 			return err
@@ -53,20 +53,20 @@ func Shield(subnets, clusters []netip.Prefix, own int, members []netip.AddrPort)
 			if i := slices.IndexFunc(rest, func(m netip.AddrPort) bool { return m.Port() != number }); i > 0 {
 				same = i
 			}
-			if err := f.shield(conn, chain, subnet, rest[:same], note); err != nil {
+			if err := f.blockPort(conn, chain, subnet, rest[:same], note); err != nil {
 				return err
 			}
 			rest = rest[same:]
 		}
 	}
 	if err := conn.Flush(); err != nil {
-		return fmt.Errorf("keep pods from the members' port: %w", err)
+		return fmt.Errorf("block pods from the members' port: %w", err)
 	}
 	return nil
 }
 
-// shield adds the rules for members with one port.
-func (f family) shield(conn *nftables.Conn, chain *nftables.Chain, subnet netip.Prefix, members []netip.AddrPort, note string) error {
+// blockPort adds the rule for members that use the same port.
+func (f family) blockPort(conn *nftables.Conn, chain *nftables.Chain, subnet netip.Prefix, members []netip.AddrPort, note string) error {
 	var elements []nftables.SetElement
 	for _, m := range members {
 		if f.is(m.Addr()) {
@@ -78,13 +78,13 @@ func (f family) shield(conn *nftables.Conn, chain *nftables.Chain, subnet netip.
 	}
 	set := &nftables.Set{Table: f.table, Anonymous: true, Constant: true, KeyType: f.address}
 	if err := conn.AddSet(set, elements); err != nil {
-		return fmt.Errorf("make set of members: %w", err)
+		return fmt.Errorf("create set of members: %w", err)
 	}
 	f.dropTo(conn, chain, int(members[0].Port()), note, append(within(f.src, subnet, expr.CmpOpEq), inSet(f.dst, set)...))
 	return nil
 }
 
-// dropTo drops packets of TCP and UDP to a port, which have it at the same place.
+// dropTo drops TCP and UDP packets to a port. Both headers have the port at the same offset.
 func (f family) dropTo(conn *nftables.Conn, chain *nftables.Chain, number int, note string, match []expr.Any) {
 	conn.AddRule(&nftables.Rule{Table: f.table, Chain: chain, UserData: noteData(note), Exprs: append(match,
 		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Pods are who must pass.
+// Pods describes the pod traffic to allow.
 type Pods struct {
 	Networks []netip.Prefix // of all pods in the cluster
 	APIPort  int            // where the node's API server listens
@@ -26,20 +26,20 @@ const (
 	KubeletPort = 10250 // metrics are read from it
 )
 
-// passage is what one of our rules accepts.
-type passage struct {
+// allowRule is one of Moot's accept rules.
+type allowRule struct {
 	network  netip.Prefix // of pods
-	to       bool         // packets to pods, else from them
-	protocol string       // tcp, udp or, for any, empty
-	port     int          // with a protocol
+	to       bool         // matches the destination, not the source
+	protocol string       // tcp, udp, or empty for any
+	port     int          // only with a protocol
 }
 
-// passages are the rules that a chain needs: to the node, or through it.
-func (p Pods) passages(network netip.Prefix, forward bool) []passage {
+// allowRules returns the rules that an input or forward chain needs.
+func (p Pods) allowRules(network netip.Prefix, forward bool) []allowRule {
 	if forward {
-		return []passage{{network: network}, {network: network, to: true}}
+		return []allowRule{{network: network}, {network: network, to: true}}
 	}
-	return []passage{
+	return []allowRule{
 		{network: network, protocol: "udp", port: dnsPort},
 		{network: network, protocol: "tcp", port: dnsPort},
 		{network: network, protocol: "tcp", port: p.APIPort},
@@ -47,11 +47,11 @@ func (p Pods) passages(network netip.Prefix, forward bool) []passage {
 	}
 }
 
-// notePrefix begins the comments of our rules.
+// notePrefix starts the comment of each of Moot's rules.
 const notePrefix = "moot pods"
 
-// note is the comment by which the rule is known.
-func (p passage) note() string {
+// note returns the comment that identifies the rule.
+func (p allowRule) note() string {
 	direction := "from"
 	if p.to {
 		direction = "to"
@@ -63,8 +63,8 @@ func (p passage) note() string {
 	return note
 }
 
-// iptables is the rule as iptables takes it.
-func (p passage) iptables() []string {
+// iptables returns the rule as arguments for iptables.
+func (p allowRule) iptables() []string {
 	args := []string{"-s", p.network.String()}
 	if p.to {
 		args[0] = "-d"
@@ -77,8 +77,8 @@ func (p passage) iptables() []string {
 
 const register = 1 // holds what the rules compare
 
-// nftables is the rule as the kernel takes it.
-func (p passage) nftables(c *nftables.Chain) *nftables.Rule {
+// nftables returns the rule in the kernel's format.
+func (p allowRule) nftables(c *nftables.Chain) *nftables.Rule {
 	family, offset := byte(unix.NFPROTO_IPV4), uint32(12) // of the source address
 	size := uint32(net.IPv4len)
 	if p.network.Addr().Is6() {
@@ -88,7 +88,7 @@ func (p passage) nftables(c *nftables.Chain) *nftables.Rule {
 		offset += size
 	}
 	var exprs []expr.Any
-	if c.Table.Family == nftables.TableFamilyINet { // elsewhere it would be idle, and nft 1.0 fails to list the table
+	if c.Table.Family == nftables.TableFamilyINet { // other tables do not need it, and nft 1.0 would fail to list them
 		exprs = append(exprs,
 			&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: register},
 			&expr.Cmp{Op: expr.CmpOpEq, Register: register, Data: []byte{family}},
