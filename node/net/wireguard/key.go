@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/mootkube/moot/node/atomicfile"
 )
 
 // Key is a private or public key.
@@ -47,22 +49,9 @@ func NewKey(file string) (Key, error) {
 
 // WriteFile atomically replaces a file that only its owner may read. It creates the directory if
 // needed.
-func WriteFile(file string, data []byte) (err error) {
+func WriteFile(file string, data []byte) error {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(file), ".new-*")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(f.Name()))
-		}
-	}()
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), file)
+	return atomicfile.Write(file, data, 0o600)
 }
