@@ -31,8 +31,8 @@ type packets struct {
 	refused  map[int]xdpFailure // by interface index
 }
 
-// packetMaps are the maps that only the packet programs use.
-var packetMaps = [...]string{"moot_flows", "moot_fragments", "moot_devices"}
+// packetOnlyMaps are the maps that only the packet programs use.
+var packetOnlyMaps = [...]string{"moot_flows", "moot_fragments", "moot_devices"}
 
 // packetSpec returns the spec of the packet programs.
 func packetSpec(pins string) (*ebpf.CollectionSpec, error) {
@@ -40,7 +40,7 @@ func packetSpec(pins string) (*ebpf.CollectionSpec, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read packet programs: %w", err)
 	}
-	for _, name := range packetMaps {
+	for _, name := range packetOnlyMaps {
 		spec.Maps[name].Pinning = ebpf.PinByName
 	}
 	delete(spec.Programs, xdpProgram) // the others must load even if the kernel rejects this one
@@ -65,7 +65,7 @@ func openPackets(cfg Config, shared map[string]*ebpf.Map) (*packets, error) {
 	coll, err := load("packet programs", spec, opts)
 	if errors.Is(err, ebpf.ErrMapIncompatible) {
 		log.Warn("dropping open external connections because the map layout changed", "err", err)
-		for _, name := range packetMaps {
+		for _, name := range packetOnlyMaps {
 			if err := os.Remove(filepath.Join(pins, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 				return nil, fmt.Errorf("remove map with the old layout: %w", err)
 			}
@@ -311,7 +311,7 @@ func detachLinks(pins string, keep []hook) error {
 // their maps.
 func removePackets(pins string) error {
 	errs := []error{detachLinks(pins, nil), detachFilters(nil)}
-	for _, name := range packetMaps {
+	for _, name := range packetOnlyMaps {
 		if err := os.Remove(filepath.Join(pins, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("unpin %s: %w", name, err))
 		}

@@ -193,7 +193,7 @@ func (l *lab) reopen(p *packets) {
 	l.t.Helper()
 	keep := map[string]*ebpf.Map{}
 	for name, m := range p.coll.Maps {
-		if slices.Contains(packetMaps[:], name) {
+		if slices.Contains(packetOnlyMaps[:], name) {
 			continue
 		}
 		clone, err := m.Clone()

@@ -1,17 +1,14 @@
-// Command moot-shim is the small second binary of a node: what the container
-// runtime executes several times for every pod, kept apart from the daemon
-// because a start of the daemon's large binary costs several times as much.
+// Command moot-shim is a node's small second binary. The container runtime executes it several
+// times for every pod, and starting the large daemon binary would cost several times as much.
 //
-// By the way it is started it is:
+// Its role depends on how it is started:
 //
-//   - containerd-shim-runc-v2, by that name: the process that stays with a pod's
-//     containers, so that they outlive the daemon.
-//   - the pod network plugin, with CNI_COMMAND set.
-//   - moot-wireguard, by that name: the process that encrypts packets between nodes
-//     where the kernel cannot.
-//   - moot-fence, by that name: the process that stops pods when their run lease ends.
+//   - as containerd-shim-runc-v2, it keeps a pod's containers running without the daemon.
+//   - with CNI_COMMAND set, it is the pod network plugin.
+//   - as moot-wireguard, it encrypts packets between nodes if the kernel lacks WireGuard.
+//   - as moot-fence, it stops pods when their run lease ends.
 //
-// The daemon carries it inside and unpacks it; nobody installs it by hand.
+// The daemon embeds and unpacks it; nobody installs it by hand.
 package main
 
 import (

@@ -8,29 +8,28 @@ import (
 	"path/filepath"
 )
 
-// Config is what a node's DNS server is told. Start from [DefaultConfig].
+// Config configures a node's DNS server. Start from [DefaultConfig].
 type Config struct {
 	NodeName   string
 	Listen     []netip.Addr // addresses on this host, port 53 by the default Corefile; pods must reach them
-	Service    []netip.Addr // addresses of the Service that leads here
+	Service    []netip.Addr // cluster IPs of the DNS Service
 	Domain     string       // the cluster's domain
 	Kubeconfig string       // of a member of pki.GroupDNS, see [Objects]
 	StateDir   string       // where the last configuration that loaded is kept
 	ResolvConf []string     // resolver configurations of the host, best first
-	// Doubt tells how little this node counts on who has an address: 0 is not to
-	// doubt it. It is called for every address in an answer about the cluster.
+	// Doubt rates the reachability of the node that has an address: 0 is reachable, and higher is
+	// worse. It is called for every address in an answer for the cluster's zones.
 	Doubt func(netip.Addr) int
-	// Idle, when there is one, is told why no question can be answered at the
-	// start, at each try: somebody else has the port, for one.
+	// Idle, if set, receives the error of each failed attempt to start serving, for example because
+	// another program has the port.
 	Idle func(error)
-	// RestoreKlog is called after every load of a configuration, to make klog's
-	// global logger what it was. CoreDNS replaces it and cannot be told not to.
+	// RestoreKlog is called after every load of a configuration, to restore klog's global logger.
+	// CoreDNS always replaces it.
 	RestoreKlog func()
 	Log         *slog.Logger
 }
 
-// DefaultConfig returns a configuration with the usual paths, for a node that
-// doubts nobody.
+// DefaultConfig returns a configuration with the usual paths, in which all nodes are reachable.
 func DefaultConfig() Config {
 	return Config{
 		Domain:     "cluster.local",
@@ -41,7 +40,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate says what is wrong with the settings, all of it at once.
+// Validate returns all errors in the configuration.
 func (c *Config) Validate() error {
 	var errs []error
 	add := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
@@ -65,7 +64,7 @@ func (c *Config) Validate() error {
 		}
 	}
 	if c.Doubt == nil || c.Log == nil {
-		add("doubt or logger: not set")
+		add("reachability function or logger: not set")
 	}
 	return errors.Join(errs...)
 }

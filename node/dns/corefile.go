@@ -38,33 +38,32 @@ import custom/*.server
 `, domain)
 }
 
-// surroundings are what the daemon knows and a Corefile does not.
-type surroundings struct {
+// environment holds the node's settings that a user's Corefile lacks.
+type environment struct {
 	listen     []netip.Addr
 	kubeconfig string
-	upstream   []string // in place of the host's resolver configuration; none if it has no nameserver
+	upstream   []string // replaces the host's resolv.conf; empty if that has no nameserver
 }
 
 // maxCorefile bounds what is parsed. A ConfigMap holds 1 MiB at most.
 const maxCorefile = 1 << 20
 
-// unsuited are plugins that must not run inside the daemon, with the reason.
-func unsuited() map[string]string {
+// forbiddenPlugins lists the plugins that must not run inside the daemon, with the reason.
+func forbiddenPlugins() map[string]string {
 	return map[string]string{
 		"loop":       "it ends the process when it finds a loop",
 		"reload":     "the ConfigMap is watched",
 		"debug":      "it lets a panic end the process",
-		"health":     "it listens on a port of its own",
-		"ready":      "it listens on a port of its own",
-		"prometheus": "it listens on a port of its own",
-		"pprof":      "it listens on a port of its own",
+		"health":     "it opens another port",
+		"ready":      "it opens another port",
+		"prometheus": "it opens another port",
+		"pprof":      "it opens another port",
 	}
 }
 
-// rewrite turns a user's Corefile into one for this node. It returns what it
-// left out and why, for the log. custom holds the data of the ConfigMap
-// coredns-custom.
-func rewrite(corefile string, custom map[string]string, env surroundings) (out string, notes []string, err error) {
+// rewrite turns a user's Corefile into one for this node. The notes, for the log, say what it
+// removed and why. custom holds the data of the ConfigMap coredns-custom.
+func rewrite(corefile string, custom map[string]string, env environment) (out string, notes []string, err error) {
 	text, err := includeCustom(corefile, custom)
 	if err != nil {
 		return "", nil, fmt.Errorf("parse Corefile: %w", err)
@@ -98,7 +97,7 @@ var customImport = regexp.MustCompile(`(?m)^[ \t]*import[ \t]+(?:[^\s"#{}]*/)?\*
 // by the entries of coredns-custom with that ending, in the order of their
 // names: the convention of other distributions, where these are files.
 func includeCustom(corefile string, custom map[string]string) (string, error) {
-	// What a ConfigMap holds was a file in somebody's editor.
+	// The text may come from a file that an editor saved in another encoding.
 	corefile, err := textfile.Decode([]byte(corefile))
 	if err != nil {
 		return "", err
@@ -125,8 +124,8 @@ func includeCustom(corefile string, custom map[string]string) (string, error) {
 	return included, err
 }
 
-// checkImports refuses imports of anything but snippets of the same text: the
-// parser would read files of the host.
+// checkImports rejects all imports except snippets of the same text, because the parser would read
+// files of the host.
 func checkImports(text string) error {
 	tokens := caddyfile.NewDispenser("Corefile", strings.NewReader(text))
 	snippets := map[string]bool{}
@@ -137,7 +136,7 @@ func checkImports(text string) error {
 			snippets[word[1:len(word)-1]] = true
 		case word == "import":
 			if !tokens.NextArg() {
-				return fmt.Errorf("parse Corefile: line %d: import of nothing", tokens.Line())
+				return fmt.Errorf("parse Corefile: line %d: import without a name", tokens.Line())
 			}
 			imports = append(imports, tokens.Val())
 		}
@@ -150,9 +149,9 @@ func checkImports(text string) error {
 	return nil
 }
 
-// adapt changes one server block's directives for life inside the daemon.
-func adapt(directives map[string][]caddyfile.Token, env surroundings) (notes []string) {
-	for name, why := range unsuited() {
+// adapt changes one server block's directives to run inside the daemon.
+func adapt(directives map[string][]caddyfile.Token, env environment) (notes []string) {
+	for name, why := range forbiddenPlugins() {
 		if _, used := directives[name]; used {
 			delete(directives, name)
 			notes = append(notes, fmt.Sprintf("plugin %s left out: %s", name, why))
@@ -166,10 +165,10 @@ func adapt(directives map[string][]caddyfile.Token, env surroundings) (notes []s
 		}
 		directives["bind"] = bind
 	}
-	delete(directives, waryName)
+	delete(directives, filterDirective)
 	if tokens, used := directives["kubernetes"]; used {
 		directives["kubernetes"] = withKubeconfig(tokens, env.kubeconfig)
-		directives[waryName] = waryOf(tokens)
+		directives[filterDirective] = reachabilityDirective(tokens)
 	}
 	if tokens, used := directives["forward"]; used {
 		forward, dropped := withUpstream(tokens, env.upstream)
@@ -200,10 +199,10 @@ func withKubeconfig(tokens []caddyfile.Token, kubeconfig string) []caddyfile.Tok
 	return slices.Concat(tokens[:last], option, []caddyfile.Token{{Text: "}", Line: line + 2}})
 }
 
-// waryOf is the directive of the wary plugin for the zones of the kubernetes
-// plugin in the same block.
-func waryOf(kubernetes []caddyfile.Token) []caddyfile.Token {
-	out := []caddyfile.Token{{Text: waryName, Line: 1}}
+// reachabilityDirective returns the directive of [reachabilityFilter] for the zones of the
+// kubernetes plugin in the same block.
+func reachabilityDirective(kubernetes []caddyfile.Token) []caddyfile.Token {
+	out := []caddyfile.Token{{Text: filterDirective, Line: 1}}
 	for i, t := range kubernetes {
 		if i == 0 {
 			continue
@@ -216,8 +215,8 @@ func waryOf(kubernetes []caddyfile.Token) []caddyfile.Token {
 	return out
 }
 
-// withUpstream points the forward directives that name the host's resolver
-// configuration at what it really leads to, and drops them when that is nothing.
+// withUpstream replaces the host's resolv.conf in forward directives with upstream. It drops these
+// directives if upstream is empty.
 func withUpstream(tokens []caddyfile.Token, upstream []string) (out []caddyfile.Token, dropped bool) {
 	for _, directive := range splitDirectives("forward", tokens) {
 		hostConf := slices.IndexFunc(directive, func(t caddyfile.Token) bool { return isHostResolvConf(t.Text) })

@@ -13,8 +13,8 @@ import (
 	"github.com/coredns/caddy/caddyfile"
 )
 
-func testSurroundings() surroundings {
-	return surroundings{
+func testSurroundings() environment {
+	return environment{
 		listen:     []netip.Addr{netip.MustParseAddr("10.42.0.1")},
 		kubeconfig: "/var/lib/moot/dns.kubeconfig",
 		upstream:   []string{"/run/systemd/resolve/resolv.conf"},
@@ -81,7 +81,7 @@ func TestRewriteStockCorefile(t *testing.T) {
 		t.Errorf("notes %q, want five plugins left out", notes)
 	}
 	block := parsed(t, out)[0]
-	for name := range unsuited() {
+	for name := range forbiddenPlugins() {
 		if _, there := block.Tokens[name]; there {
 			t.Errorf("plugin %s is still there", name)
 		}
@@ -172,14 +172,14 @@ func TestRewriteRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, corefile := range map[string]string{
-		"host file":         ".:53 {\n import " + secret + "\n}",
-		"host glob":         "import /etc/*\n.:53 {\n errors\n}",
-		"import of nothing": ".:53 {\n import\n}",
-		"unknown plugin":    ".:53 {\n nosuchplugin\n}",
-		"unclosed block":    ".:53 {\n errors\n",
-		"empty":             "",
-		"comment only":      "# nothing\n",
-		"huge":              strings.Repeat("#", maxCorefile+1),
+		"host file":             ".:53 {\n import " + secret + "\n}",
+		"host glob":             "import /etc/*\n.:53 {\n errors\n}",
+		"import without a name": ".:53 {\n import\n}",
+		"unknown plugin":        ".:53 {\n nosuchplugin\n}",
+		"unclosed block":        ".:53 {\n errors\n",
+		"empty":                 "",
+		"comment only":          "# nothing\n",
+		"huge":                  strings.Repeat("#", maxCorefile+1),
 	} {
 		t.Run(name, func(t *testing.T) {
 			if out, _, err := rewrite(corefile, nil, testSurroundings()); err == nil {

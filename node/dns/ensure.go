@@ -16,9 +16,9 @@ import (
 
 const fieldManager = "moot"
 
-// Ensure makes the cluster have objects, as [Objects] returns them. What the
-// daemon decides is put back where it was changed; the ConfigMap is the user's
-// and only made when missing. client needs the rights of an administrator.
+// Ensure applies the objects from [Objects], and reverts changes to the fields that the daemon
+// sets. The ConfigMap belongs to the user and is only created if it is missing. client needs
+// administrator rights.
 func Ensure(ctx context.Context, client kubernetes.Interface, objects []runtime.Object) error {
 	for _, obj := range objects {
 		if err := ensure(ctx, client, obj); err != nil {

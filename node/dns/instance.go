@@ -11,41 +11,41 @@ import (
 	"github.com/coredns/coredns/core/dnsserver"
 )
 
-// instance is the CoreDNS that runs, and the configuration it runs.
+// instance is the running CoreDNS and its configuration.
 type instance struct {
 	running     *caddy.Instance
-	corefile    string // what runs, rewritten
-	lastGood    string // file that keeps it
-	doubt       func(netip.Addr) int
+	corefile    string // the running configuration, after [rewrite]
+	lastGood    string // file with the last configuration that loaded
+	suspicion   func(netip.Addr) int
 	restoreKlog func()
 }
 
-func newInstance(stateDir string, doubt func(netip.Addr) int, restoreKlog func()) *instance {
+func newInstance(stateDir string, suspicion func(netip.Addr) int, restoreKlog func()) *instance {
 	if restoreKlog == nil {
 		restoreKlog = func() {}
 	}
-	// As soon as the plugin is set up, that is: its start takes a second in which
-	// the rest of the process logs too.
+	// Restore the logger right after the plugin's setup. Its start takes a second, during which the
+	// rest of the process logs too.
 	caddy.RegisterParsingCallback("dns", "kubernetes", func(caddy.Context) error {
 		restoreKlog()
 		return nil
 	})
-	return &instance{lastGood: filepath.Join(stateDir, "Corefile"), doubt: doubt, restoreKlog: restoreKlog}
+	return &instance{lastGood: filepath.Join(stateDir, "Corefile"), suspicion: suspicion, restoreKlog: restoreKlog}
 }
 
-// load makes CoreDNS run corefile. When that fails, what ran before runs on.
+// load makes CoreDNS run corefile. If that fails, the previous configuration keeps running.
 func (i *instance) load(corefile string) (err error) {
 	if i.running != nil && corefile == i.corefile {
 		return nil
 	}
 	defer i.restoreKlog()
 	defer func() {
-		// Parsers of plugins get the user's text.
+		// The plugins' parsers get user input and may panic.
 		if r := recover(); r != nil {
 			err = fmt.Errorf("load Corefile: %v", r)
 		}
 	}()
-	if err := registerWary(i.doubt); err != nil {
+	if err := registerFilter(i.suspicion); err != nil {
 		return err
 	}
 	caddy.Quiet, dnsserver.Quiet = true, true
@@ -66,7 +66,7 @@ func (i *instance) load(corefile string) (err error) {
 	return nil
 }
 
-// loadLastGood makes CoreDNS run what it ran before the daemon restarted.
+// loadLastGood loads the configuration that ran before the daemon restarted.
 func (i *instance) loadLastGood() error {
 	corefile, err := os.ReadFile(i.lastGood)
 	if err != nil {

@@ -25,13 +25,13 @@ const (
 	port        = 53
 )
 
-// Service is the name of the Service that leads to the DNS servers.
+// Service returns the name of the DNS Service.
 func Service() types.NamespacedName {
 	return types.NamespacedName{Namespace: namespace, Name: serviceName}
 }
 
-// Objects returns the cluster's side of DNS: the Service with the addresses that
-// pods are told, one or one of each family, the rights of the DNS servers of all nodes, and the configuration for users to edit.
+// Objects returns the API objects for DNS: the Service with the addresses that pods use (at most
+// one per family), the RBAC rules for all nodes' DNS servers, and the ConfigMap for users to edit.
 // See [Ensure].
 func Objects(clusterDNS []netip.Addr, domain string) []runtime.Object {
 	labels := map[string]string{
@@ -94,8 +94,8 @@ func Objects(clusterDNS []netip.Addr, domain string) []runtime.Object {
 	}
 }
 
-// endpointSlice is one node's DNS server behind the Service. It belongs to the
-// Node and goes with it. The API takes one address family a slice.
+// endpointSlice registers one node's DNS server with the Service. The Node owns it, so it is
+// deleted with the Node. A slice can have only one address family.
 func endpointSlice(nodeName string, nodeUID types.UID, addr netip.Addr) *discoveryv1.EndpointSlice {
 	family, suffix := discoveryv1.AddressTypeIPv4, ""
 	if addr.Is6() {

@@ -1,7 +1,7 @@
 package dns
 
-// The plugins a Corefile can use. Left out: what listens on ports of its own,
-// what reads zone files, and cloud providers.
+// The plugins that a Corefile can use. Plugins that open other ports, read zone files or need a
+// cloud provider are left out.
 import (
 	_ "github.com/coredns/coredns/plugin/acl"
 	_ "github.com/coredns/coredns/plugin/any"

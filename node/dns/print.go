@@ -9,8 +9,8 @@ import (
 	"github.com/coredns/caddy/caddyfile"
 )
 
-// splitDirectives takes apart the tokens of a directive that was used several
-// times in a block: the parser keeps them one after the other.
+// splitDirectives separates the uses of a directive that appears several times in a block. The
+// parser concatenates their tokens.
 func splitDirectives(name string, tokens []caddyfile.Token) [][]caddyfile.Token {
 	var out [][]caddyfile.Token
 	depth := 0
@@ -32,7 +32,7 @@ func splitDirectives(name string, tokens []caddyfile.Token) [][]caddyfile.Token 
 	return out
 }
 
-// newLine tells whether t begins a line. Text of an earlier token may span lines.
+// newLine reports whether t begins a line. The previous token may span several lines.
 func newLine(before, t caddyfile.Token) bool {
 	return before.File != t.File || before.Line+strings.Count(before.Text, "\n") != t.Line
 }

@@ -12,14 +12,13 @@ import (
 )
 
 const (
-	relayWithin = 5 * time.Second // for an answer
-	relayAtOnce = 1000            // questions; more are dropped, as by the forward plugin
+	relayTimeout    = 5 * time.Second // timeout for an answer
+	relayMaxQueries = 1000            // concurrent queries; more are dropped, as in the forward plugin
 )
 
-// relays lead to nameservers whose addresses have a zone, such as fe80::1%eth0,
-// which home routers announce. The forward plugin takes what follows the percent
-// sign for the name in a TLS certificate, so each such nameserver gets an address
-// on the loopback interface. They belong to one goroutine.
+// relays forward to nameservers whose addresses have a zone, such as fe80::1%eth0, which home
+// routers announce. The forward plugin would read the zone as a TLS server name, so each such
+// nameserver gets a relay on the loopback interface. The map is not safe for concurrent use.
 type relays map[netip.Addr]*relay
 
 // address returns where the forward plugin reaches a nameserver.
@@ -30,14 +29,14 @@ func (r relays) address(server netip.Addr) (string, error) {
 	if r[server] == nil {
 		started, err := startRelay(netip.AddrPortFrom(server, 53))
 		if err != nil {
-			return "", fmt.Errorf("lead to nameserver %s: %w", server, err)
+			return "", fmt.Errorf("start relay to nameserver %s: %w", server, err)
 		}
 		r[server] = started
 	}
 	return r[server].at.String(), nil
 }
 
-// keep ends those that are not for one of the nameservers.
+// keep stops the relays of all nameservers except the given ones.
 func (r relays) keep(servers []netip.Addr) error {
 	var errs []error
 	for server, one := range r {
@@ -49,13 +48,13 @@ func (r relays) keep(servers []netip.Addr) error {
 	return errors.Join(errs...)
 }
 
-// relay passes questions on to a nameserver, by the protocol they came by.
+// relay forwards queries to a nameserver, with the protocol that they arrived on.
 type relay struct {
 	to      string
 	at      netip.AddrPort
-	places  chan struct{}
+	slots   chan struct{}
 	servers []*mdns.Server
-	ended   chan error // has one for each server
+	ended   chan error // receives one result per server
 }
 
 func startRelay(to netip.AddrPort) (*relay, error) {
@@ -68,13 +67,13 @@ func startRelay(to netip.AddrPort) (*relay, error) {
 	if err != nil {
 		return nil, errors.Join(err, streams.Close())
 	}
-	r := &relay{to: to.String(), at: at, places: make(chan struct{}, relayAtOnce), ended: make(chan error, 2)}
+	r := &relay{to: to.String(), at: at, slots: make(chan struct{}, relayMaxQueries), ended: make(chan error, 2)}
 	for _, s := range []*mdns.Server{{PacketConn: packets}, {Listener: streams}} {
 		started := make(chan struct{})
 		s.Handler, s.NotifyStartedFunc = r, func() { close(started) }
 		go func() { r.ended <- s.ActivateAndServe() }()
 		select {
-		case <-started: // one that has not cannot be stopped
+		case <-started: // a server can be stopped only after it has started
 			r.servers = append(r.servers, s)
 		case err := <-r.ended:
 			return nil, errors.Join(err, r.stop(), packets.Close(), streams.Close())
@@ -94,20 +93,20 @@ func (r *relay) stop() error {
 	return errors.Join(errs...)
 }
 
-// ServeDNS is part of dns.Handler. It says nothing when the nameserver does not:
-// the forward plugin then asks the next.
+// ServeDNS is part of dns.Handler. If the nameserver does not answer, neither does the relay, and
+// the forward plugin tries the next one.
 func (r *relay) ServeDNS(w mdns.ResponseWriter, question *mdns.Msg) {
 	select {
-	case r.places <- struct{}{}:
-		defer func() { <-r.places }()
+	case r.slots <- struct{}{}:
+		defer func() { <-r.slots }()
 	default:
 		return
 	}
-	client := mdns.Client{Net: w.LocalAddr().Network(), Timeout: relayWithin, UDPSize: mdns.MaxMsgSize}
+	client := mdns.Client{Net: w.LocalAddr().Network(), Timeout: relayTimeout, UDPSize: mdns.MaxMsgSize}
 	answer, _, err := client.Exchange(question, r.to)
 	if err != nil {
 		return
 	}
-	answer.Compress = true // as it came, or it may not fit
-	_ = w.WriteMsg(answer) // who asked may be gone
+	answer.Compress = true // otherwise it may not fit
+	_ = w.WriteMsg(answer) // the client may be gone
 }

@@ -40,16 +40,15 @@ func nameservers(conf []byte) []netip.Addr {
 
 // resolver is a resolver configuration that was read.
 type resolver struct {
-	path    string
-	servers []netip.Addr
-	partly  bool // not all nameservers in it are to be asked
+	path     string
+	servers  []netip.Addr
+	filtered bool // some of its nameservers were excluded
 }
 
-// pickResolver chooses among files: the first with a nameserver that is not on
-// the loopback interface, else the first with any. In the second case pods cannot
-// use it, only the host itself. With no nameserver at all it returns false. The
-// addresses in own are no nameservers: a host that resolves the cluster's names
-// has them among its own, and what they ask would come back to them.
+// pickResolver returns the first file whose nameservers are not on the loopback interface, or else
+// the first with any nameserver. In the second case only the host can use it, not pods. ok is false
+// if there is no nameserver at all. It excludes the addresses in own: a host that resolves the
+// cluster's names lists them as nameservers, and forwarding to them would loop.
 func pickResolver(files []string, own []netip.Addr) (r resolver, ok bool) {
 	for _, path := range files {
 		raw, err := os.ReadFile(path)
@@ -58,7 +57,7 @@ func pickResolver(files []string, own []netip.Addr) (r resolver, ok bool) {
 		}
 		all := nameservers(raw)
 		found := resolver{path: path, servers: slices.DeleteFunc(slices.Clone(all), func(a netip.Addr) bool { return slices.Contains(own, a.Unmap()) })}
-		found.partly = len(found.servers) < len(all)
+		found.filtered = len(found.servers) < len(all)
 		if len(found.servers) == 0 {
 			continue
 		}
@@ -72,12 +71,12 @@ func pickResolver(files []string, own []netip.Addr) (r resolver, ok bool) {
 	return r, ok
 }
 
-// upstream is the configuration as the directive forward takes it: the file, or
-// the nameservers in it that are to be asked. Those whose addresses have a zone
-// are asked through a relay; one that cannot be is left out and told.
+// upstream returns the arguments for the forward directive: the file, or its usable nameservers.
+// Addresses with a zone go through a relay. If a relay cannot start, its nameserver is left out and
+// reported in the error.
 func (r resolver) upstream(through relays) (out []string, err error) {
 	hasZone := func(a netip.Addr) bool { return a.Zone() != "" }
-	if !r.partly && !slices.ContainsFunc(r.servers, hasZone) {
+	if !r.filtered && !slices.ContainsFunc(r.servers, hasZone) {
 		return []string{r.path}, nil
 	}
 	var errs []error
@@ -92,18 +91,17 @@ func (r resolver) upstream(through relays) (out []string, err error) {
 	return out, errors.Join(errs...)
 }
 
-// reachableFromPods reports whether pods can ask all of the nameservers. One on
-// the loopback interface or on a link of the host's is there for the host only.
+// reachableFromPods reports whether pods can reach all the nameservers. Only the host can reach
+// loopback and link-local addresses.
 func reachableFromPods(servers []netip.Addr) bool {
 	return !slices.ContainsFunc(servers, func(s netip.Addr) bool {
 		return s.IsLoopback() || s.Is6() && s.IsLinkLocalUnicast()
 	})
 }
 
-// PodResolvConf returns the resolver configuration for pods that use the host's
-// (dnsPolicy Default): a file of the host if pods can reach the nameservers in
-// it, else one that it writes below dir and that names the cluster's own DNS,
-// which asks the host's resolver on their behalf.
+// PodResolvConf returns the resolv.conf for pods with dnsPolicy Default. That is a file of the host
+// if pods can reach its nameservers. Otherwise it writes a file below dir that names the cluster's
+// DNS, which forwards to the host's resolver.
 func PodResolvConf(files []string, dir string, clusterDNS netip.Addr) (string, error) {
 	r, ok := pickResolver(files, nil)
 	if ok && reachableFromPods(r.servers) {
@@ -116,7 +114,7 @@ func PodResolvConf(files []string, dir string, clusterDNS netip.Addr) (string, e
 	return path, nil
 }
 
-// writeFile makes path hold data, all of it or what was there before.
+// writeFile replaces path atomically, unless it already holds data.
 func writeFile(path string, data []byte) error {
 	if have, err := os.ReadFile(path); err == nil && bytes.Equal(have, data) {
 		return nil

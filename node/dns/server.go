@@ -21,12 +21,12 @@ import (
 )
 
 const (
-	settle      = 100 * time.Millisecond // changes within this time are handled as one
-	look        = 15 * time.Second       // how often the host's resolver configuration is looked at
-	waitConfig  = 5 * time.Second        // for the ConfigMap at the start, before the defaults are served
-	retryStart  = 10 * time.Second       // between tries to answer at all
-	retryPublic = 2 * time.Second        // between tries to write the EndpointSlice
-	republish   = time.Minute            // how often it is put back if someone took it
+	settle       = 100 * time.Millisecond // changes within this time are batched
+	resolvCheck  = 15 * time.Second       // interval at which the host's resolv.conf is checked
+	waitConfig   = 5 * time.Second        // wait for the ConfigMap at startup, before the defaults are served
+	retryStart   = 10 * time.Second       // delay after a failed start
+	retryPublish = 2 * time.Second        // delay after a failed write of the EndpointSlice
+	republish    = time.Minute            // interval at which the EndpointSlice is written again
 )
 
 // Server is a node's DNS server.
@@ -34,7 +34,7 @@ type Server struct {
 	cfg    Config
 	client kubernetes.Interface
 	port   uint16 // of [Config.Listen]
-	relays relays // belongs to Run
+	relays relays // used only by Run
 }
 
 // New returns a server. It starts nothing.
@@ -53,10 +53,9 @@ func New(cfg Config) (*Server, error) {
 	return &Server{cfg: cfg, client: client, port: port, relays: relays{}}, nil
 }
 
-// Run serves until ctx ends, and then returns nil. The listen addresses must be
-// there. ready, which may be nil, is called once: when queries are answered and
-// the Service leads here. What keeps it from answering at all may pass, and is
-// told to [Config.Idle] until it has.
+// Run serves until ctx ends, and then returns nil. The listen addresses must exist. ready may be
+// nil. It is called once, when queries are answered and this server is an endpoint of the Service.
+// If the server cannot start, Run retries and reports each error to [Config.Idle].
 func (s *Server) Run(ctx context.Context, ready func()) (err error) {
 	trigger := make(chan struct{}, 1)
 	source, err := s.watchConfig(trigger)
@@ -80,7 +79,7 @@ func (s *Server) Run(ctx context.Context, ready func()) (err error) {
 	if ready != nil {
 		ready()
 	}
-	ticker := time.NewTicker(look)
+	ticker := time.NewTicker(resolvCheck)
 	defer ticker.Stop()
 	again := time.NewTicker(republish)
 	defer again.Stop()
@@ -95,7 +94,7 @@ func (s *Server) Run(ctx context.Context, ready func()) (err error) {
 		case <-ticker.C:
 		case <-again.C:
 			if err := s.writeSlices(ctx); err != nil && ctx.Err() == nil {
-				s.cfg.Log.Warn("DNS server may not be behind its Service", "err", err)
+				s.cfg.Log.Warn("cannot update the DNS server's EndpointSlice", "err", err)
 			}
 			continue
 		}
@@ -107,9 +106,9 @@ func (s *Server) Run(ctx context.Context, ready func()) (err error) {
 
 // begin loads a configuration, trying until ctx ends.
 func (s *Server) begin(ctx context.Context, dns *instance, source *configSource, trigger <-chan struct{}) bool {
-	told := ""
+	logged := ""
 	for {
-		// CoreDNS leaves behind what it has started before it finds a port taken.
+		// Probe first: CoreDNS leaks what it has started when it finds a port in use.
 		err := s.probe()
 		if err == nil {
 			err = s.reload(dns, source)
@@ -117,9 +116,9 @@ func (s *Server) begin(ctx context.Context, dns *instance, source *configSource,
 		if err == nil {
 			return true
 		}
-		if told != err.Error() {
-			told = err.Error()
-			s.cfg.Log.Error("DNS does not answer on this node, trying again", "err", err)
+		if logged != err.Error() {
+			logged = err.Error()
+			s.cfg.Log.Error("DNS does not answer on this node, retrying", "err", err)
 		}
 		if s.cfg.Idle != nil {
 			s.cfg.Idle(err)
@@ -137,7 +136,7 @@ func (s *Server) begin(ctx context.Context, dns *instance, source *configSource,
 	}
 }
 
-// probe says why one of the ports cannot be had, if so.
+// probe returns an error if one of the ports cannot be bound.
 func (s *Server) probe() error {
 	for _, addr := range s.cfg.Listen {
 		at := netip.AddrPortFrom(addr, s.port)
@@ -159,25 +158,25 @@ func (s *Server) probe() error {
 	return nil
 }
 
-// reload loads the configuration as it is now. A bad one is logged and changes
-// nothing; only when nothing runs and nothing else can is that an error.
+// reload loads the current configuration. A bad one is logged and changes nothing. It returns an
+// error only if no configuration at all can run.
 func (s *Server) reload(dns *instance, source *configSource) error {
 	corefile, custom := source.current()
 	if corefile == "" {
 		corefile = DefaultCorefile(s.cfg.Domain)
 	}
-	env := surroundings{listen: s.cfg.Listen, kubeconfig: s.cfg.Kubeconfig}
+	env := environment{listen: s.cfg.Listen, kubeconfig: s.cfg.Kubeconfig}
 	if r, ok := pickResolver(s.cfg.ResolvConf, slices.Concat(s.cfg.Service, s.cfg.Listen)); ok {
 		var err error
 		if env.upstream, err = r.upstream(s.relays); err != nil {
-			s.cfg.Log.Warn("a nameserver of the host is not asked", "err", err)
+			s.cfg.Log.Warn("cannot use one of the host's nameservers", "err", err)
 		}
 		source.noteUpstream(r)
 	}
 	text, notes, err := rewrite(corefile, custom, env)
 	var refused string
 	if err == nil {
-		// A changed host file must be read again although the text is the same.
+		// If the host's nameservers changed, CoreDNS must reload even with the same Corefile.
 		text = "# upstream " + source.upstream + "\n" + text
 		if refused = text; text == dns.corefile {
 			return nil
@@ -185,8 +184,8 @@ func (s *Server) reload(dns *instance, source *configSource) error {
 	} else {
 		refused = err.Error()
 	}
-	told := refused == source.refused
-	if told && dns.running != nil {
+	logged := refused == source.refused
+	if logged && dns.running != nil {
 		return nil
 	}
 	if err == nil {
@@ -202,16 +201,16 @@ func (s *Server) reload(dns *instance, source *configSource) error {
 	source.refused = refused
 	switch {
 	case dns.running != nil:
-		s.cfg.Log.Error("DNS configuration not loaded, the one before stays; correct the ConfigMap kube-system/coredns", "err", err)
+		s.cfg.Log.Error("DNS configuration not loaded, keeping the previous one; correct the ConfigMap kube-system/coredns", "err", err)
 		return nil
-	case !told:
+	case !logged:
 		s.cfg.Log.Error("DNS configuration not loaded; correct the ConfigMap kube-system/coredns", "err", err)
 	}
 	return s.fallBack(dns, env, err)
 }
 
-// fallBack gets DNS to run at a start with a configuration that does not load.
-func (s *Server) fallBack(dns *instance, env surroundings, cause error) error {
+// fallBack starts DNS with another configuration if the user's fails to load at startup.
+func (s *Server) fallBack(dns *instance, env environment, cause error) error {
 	if dns.loadLastGood() == nil {
 		s.cfg.Log.Warn("DNS runs with the last configuration that loaded")
 		return nil
@@ -227,19 +226,19 @@ func (s *Server) fallBack(dns *instance, env surroundings, cause error) error {
 	return nil
 }
 
-// publish puts this server behind the Service, trying until ctx ends.
+// publish registers this server with the Service, retrying until ctx ends.
 func (s *Server) publish(ctx context.Context) bool {
-	told := ""
+	logged := ""
 	for {
 		err := s.writeSlices(ctx)
 		if err == nil {
 			return true
 		}
-		if ctx.Err() == nil && told != err.Error() {
-			s.cfg.Log.Warn("DNS server not behind its Service yet, trying again", "err", err)
-			told = err.Error()
+		if ctx.Err() == nil && logged != err.Error() {
+			s.cfg.Log.Warn("cannot register the DNS server with its Service, retrying", "err", err)
+			logged = err.Error()
 		}
-		if !pause(ctx, retryPublic) {
+		if !pause(ctx, retryPublish) {
 			return false
 		}
 	}
@@ -277,20 +276,20 @@ func pause(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// configSource is the user's configuration as the API has it. All but the
-// informers belong to the goroutine of Run.
+// configSource is the user's configuration from the API. Except for the informers, only Run's
+// goroutine uses it.
 type configSource struct {
 	factories []informers.SharedInformerFactory
 	informers []cache.SharedIndexInformer
-	upstream  string // nameservers of the host when last looked at
-	refused   string // what did not load, so that it is tried and told once
+	upstream  string // the host's nameservers at the last check
+	refused   string // the configuration that failed, so that it is tried and logged once
 }
 
 func (s *Server) watchConfig(trigger chan<- struct{}) (*configSource, error) {
 	poke := func() {
 		select {
 		case trigger <- struct{}{}:
-		default: // one is waiting already
+		default: // a signal is already pending
 		}
 	}
 	source := &configSource{}

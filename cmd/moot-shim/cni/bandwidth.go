@@ -7,22 +7,21 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// Bandwidth limits what a pod receives and sends, in bits a second; 0 is no limit.
-// The names in JSON are those that runtimes use. They name a burst too, which is
-// so large that it would outlast most connections, and is not read.
+// Bandwidth limits a pod's traffic in bits per second; 0 means no limit. The JSON names are those
+// that runtimes use. Runtimes also pass a burst size. It is ignored, because it is so large that it
+// would outlast most connections.
 type Bandwidth struct {
 	IngressRate uint64 `json:"ingressRate,omitempty"`
 	EgressRate  uint64 `json:"egressRate,omitempty"`
 }
 
 const (
-	burstsPerSecond = 10  // what may be sent at once is the rate of a tenth of a second
-	queuesPerSecond = 40  // a packet waits no longer than a fortieth
-	leastRate       = 125 // bytes a second, the least that Kubernetes takes
+	burstsPerSecond = 10  // the burst is 100 ms of traffic
+	queuesPerSecond = 40  // a packet is queued for at most 25 ms
+	minRate         = 125 // bytes per second, the minimum that Kubernetes accepts
 )
 
-// limitRate holds what leaves by an interface to a rate. The limit goes with the
-// interface.
+// limitRate limits the egress rate of an interface. The limit is removed with the interface.
 func limitRate(ifName string, bitsPerSecond uint64) error {
 	if bitsPerSecond == 0 {
 		return nil
@@ -31,7 +30,7 @@ func limitRate(ifName string, bitsPerSecond uint64) error {
 	if err != nil {
 		return fmt.Errorf("find interface %s: %w", ifName, err)
 	}
-	rate := max(bitsPerSecond/8, leastRate)
+	rate := max(bitsPerSecond/8, minRate)
 	// A packet that is larger than the burst would never pass.
 	burst := min(max(rate/burstsPerSecond, 2*uint64(link.Attrs().MTU)), math.MaxInt32) //nolint:gosec // an MTU is positive
 	err = netlink.QdiscReplace(&netlink.Tbf{

@@ -12,7 +12,7 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// checkPod looks at the pod's end, in its namespace.
+// checkPod checks the pod's end of the veth pair. It runs in the pod's namespace.
 func checkPod(ifName string, want []*current.IPConfig) error {
 	link, err := netlink.LinkByName(ifName)
 	if err != nil {
@@ -40,7 +40,7 @@ func checkPod(ifName string, want []*current.IPConfig) error {
 	return nil
 }
 
-// checkHost looks at the host's side of a sandbox.
+// checkHost checks the host's side of a sandbox.
 func (n *network) checkHost(containerID, ifName string, result *current.Result) error {
 	if len(result.Interfaces) == 0 {
 		return errors.New("check network: the previous result names no interface")
@@ -56,7 +56,7 @@ func (n *network) checkHost(containerID, ifName string, result *current.Result) 
 			return fmt.Errorf("find route to %s: %w", c.Address.IP, err)
 		}
 		if len(routes) == 0 || routes[0].LinkIndex != link.Attrs().Index {
-			return fmt.Errorf("the route to %s is not by interface %s", c.Address.IP, name)
+			return fmt.Errorf("the route to %s does not use interface %s", c.Address.IP, name)
 		}
 	}
 	if n.masquerade {

@@ -17,7 +17,7 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// add connects a sandbox. A failure takes back all that was done before it.
+// add connects a sandbox. On failure it undoes all earlier steps.
 func add(args *skel.CmdArgs) (err error) {
 	n, err := parse(args.StdinData)
 	if err != nil {
@@ -44,7 +44,7 @@ func add(args *skel.CmdArgs) (err error) {
 			return err
 		}
 	}
-	if n.masquerade { // before the pod can say anything
+	if n.masquerade { // before the pod can send anything
 		if err := host.Masquerade(n.subnets, n.cluster); err != nil {
 			return err
 		}
@@ -62,13 +62,13 @@ func add(args *skel.CmdArgs) (err error) {
 	return types.PrintResult(result, n.version)
 }
 
-// podArgs are what a container runtime tells of the pod that a sandbox is for.
+// podArgs are the CNI arguments that identify a sandbox's pod.
 type podArgs struct {
 	types.CommonArgs
 	K8S_POD_NAMESPACE, K8S_POD_NAME, K8S_POD_UID types.UnmarshallableString //nolint:revive // named by the protocol
 }
 
-// awaitPolicies returns once the pod's NetworkPolicies hold. A sandbox that is no pod's has
+// awaitPolicies blocks until the pod's NetworkPolicies are enforced. A sandbox without a pod has
 // none.
 func (n *network) awaitPolicies(args *skel.CmdArgs, pod host.Pod) error {
 	if n.policies == "" {
@@ -76,7 +76,7 @@ func (n *network) awaitPolicies(args *skel.CmdArgs, pod host.Pod) error {
 	}
 	of := podArgs{CommonArgs: types.CommonArgs{IgnoreUnknown: true}}
 	if err := types.LoadArgs(args.Args, &of); err != nil {
-		return fmt.Errorf("read whose sandbox it is: %w", err)
+		return fmt.Errorf("read the sandbox's pod from CNI_ARGS: %w", err)
 	}
 	if of.K8S_POD_NAME == "" {
 		return nil
@@ -90,7 +90,7 @@ func (n *network) awaitPolicies(args *skel.CmdArgs, pod host.Pod) error {
 	return host.AwaitPolicies(n.policies, ask)
 }
 
-// pod is what host ports need to know of a sandbox.
+// pod describes a sandbox for its host port rules.
 func (n *network) pod(containerID, ifName string, ips []*current.IPConfig) host.Pod {
 	p := host.Pod{Container: containerID, Interface: host.InterfaceName(containerID, ifName), Ports: n.ports}
 	for _, c := range ips {
@@ -101,7 +101,7 @@ func (n *network) pod(containerID, ifName string, ips []*current.IPConfig) host.
 	return p
 }
 
-// del disconnects a sandbox; what is gone already is no error.
+// del disconnects a sandbox. Parts that are already gone are not an error.
 func del(args *skel.CmdArgs) error {
 	n, err := parse(args.StdinData)
 	if err != nil {
@@ -115,11 +115,10 @@ func (n *network) disconnect(containerID, ifName, netnsPath string) error {
 	if netnsPath != "" {
 		errs = append(errs, removeLink(netnsPath, ifName))
 	}
-	// Also where the namespace cannot be entered any more.
+	// This also works if the namespace can no longer be entered.
 	errs = append(errs, removeHostLink(containerID, ifName))
 	errs = append(errs, host.ClosePorts(func(id string) bool { return id == containerID }))
-	// The address last: while anything still points at it, nobody else may
-	// have it.
+	// Release the address last: it must not be reused while anything refers to it.
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
@@ -138,7 +137,7 @@ func removeLink(netnsPath, ifName string) error {
 		return nil
 	}
 	if _, notNS := errors.AsType[ns.NSPathNotNSErr](err); notNS {
-		return nil // an unmounted bind target: the namespace went with a reboot
+		return nil // an empty mount point: the namespace was lost in a reboot
 	}
 	if err != nil {
 		return fmt.Errorf("remove link: %w", err)
@@ -153,7 +152,7 @@ func removeHostLink(containerID, ifName string) error {
 	return nil
 }
 
-// check compares a sandbox with the result that add gave.
+// check compares a sandbox with the result of add.
 func check(args *skel.CmdArgs) error {
 	n, err := parse(args.StdinData)
 	if err != nil {
@@ -177,7 +176,7 @@ func check(args *skel.CmdArgs) error {
 	return n.checkHost(args.ContainerID, args.IfName, result)
 }
 
-// collect frees what belongs to no valid attachment.
+// collect frees all resources that belong to no valid attachment.
 func collect(args *skel.CmdArgs) error {
 	n, err := parse(args.StdinData)
 	if err != nil {
@@ -191,7 +190,7 @@ func collect(args *skel.CmdArgs) error {
 		return slices.ContainsFunc(n.valid, func(a types.GCAttachment) bool { return a.ContainerID == id })
 	}
 	if err := host.ClosePorts(func(id string) bool { return !valid(id) }); err != nil {
-		return err // and no address is freed that a rule still points at
+		return err // do not free an address that a rule still refers to
 	}
 	var errs []error
 	for _, a := range held {
@@ -207,7 +206,7 @@ func collect(args *skel.CmdArgs) error {
 	return errors.Join(errs...)
 }
 
-// status says whether an add could succeed.
+// status returns an error if add cannot succeed.
 func status(args *skel.CmdArgs) error {
 	n, err := parse(args.StdinData)
 	if err != nil {

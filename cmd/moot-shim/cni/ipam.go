@@ -48,7 +48,7 @@ func (n *network) allocate(containerID, ifName string) ([]*current.IPConfig, err
 	return ips, nil
 }
 
-// release frees what the container holds; it is no error if that is nothing.
+// release frees the container's addresses, if it has any.
 func (n *network) release(containerID, ifName string) error {
 	if _, err := os.Stat(filepath.Join(n.dataDir, n.name)); errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -72,8 +72,8 @@ func releaseLocked(store *disk.Store, containerID, ifName string) error {
 	return nil
 }
 
-// sweep frees addresses that nobody holds: their file was made, and who made it
-// was killed before it could write its name.
+// sweep frees addresses without an owner. Their files are empty, because the process that created
+// them was killed before it wrote the container's ID.
 func (n *network) sweep(store *disk.Store) error {
 	if err := store.Lock(); err != nil {
 		return fmt.Errorf("lock address store: %w", err)

@@ -16,18 +16,18 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// connect makes the pair and routes the pod's addresses over it. It fills in
-// the interfaces, routes and interface indexes of the result.
+// connect creates the veth pair and routes the pod's addresses over it. It fills in the interfaces,
+// routes and interface indexes of the result.
 //
-// The pod has each address with a full mask and a default route through the
-// gateway; the host end has the gateway's address, which makes it the source
-// of what the node itself sends to the pod (probes), and one route per pod.
+// The pod gets each address with a full mask, and a default route through the gateway. The host end
+// gets one route to the pod, and the gateway address, which is therefore the source of the node's
+// own packets to the pod (probes).
 func (n *network) connect(netns ns.NetNS, containerID, ifName string, result *current.Result) error {
 	var outer, pod net.Interface
 	err := netns.Do(func(hostNS ns.NetNS) error {
 		var err error
 		if outer, pod, err = ip.SetupVethWithName(ifName, host.InterfaceName(containerID, ifName), n.mtu, "", hostNS); err != nil {
-			return fmt.Errorf("make veth pair: %w", err)
+			return fmt.Errorf("create veth pair: %w", err)
 		}
 		if err := configurePod(ifName, result.IPs); err != nil {
 			return err
@@ -87,8 +87,8 @@ func configureHost(outer net.Interface, ips []*current.IPConfig) error {
 	if err != nil {
 		return fmt.Errorf("find interface %s: %w", outer.Name, err)
 	}
-	// An address that was set, though it is the one it had, is one that udev
-	// leaves alone: the pod may know it by now.
+	// Set the MAC address to its current value, so that udev does not change it. The pod may have
+	// cached it already.
 	if err := netlink.LinkSetHardwareAddr(link, outer.HardwareAddr); err != nil {
 		return fmt.Errorf("fix hardware address of %s: %w", outer.Name, err)
 	}
@@ -96,8 +96,8 @@ func configureHost(outer net.Interface, ips []*current.IPConfig) error {
 		if err := addAddress(link, *hostNet(c.Gateway)); err != nil {
 			return err
 		}
-		// Replace, not add: a route left by a pod that died badly must not
-		// swallow the traffic of the one that has its address now.
+		// Replace, not add: a stale route of a crashed pod must not take the traffic of the new pod
+		// with the same address.
 		if err := netlink.RouteReplace(&netlink.Route{
 			LinkIndex: link.Attrs().Index, Dst: hostNet(c.Address.IP), Scope: routeScope(c.Address.IP),
 		}); err != nil {

@@ -1,29 +1,25 @@
 // Package cni is the pod network plugin: the CNI type "moot".
 //
-// One call does what five reference plugins do in five processes: a routed
-// veth pair, an address from the node's own range, masquerading of traffic
-// that leaves the cluster, host ports and limits of bandwidth. The pair is
-// routed and not bridged, so all traffic between pods passes the host's routing
-// and connection tracking: Services work between pods of one node without
-// br_netfilter, and a pod reaches itself through its own Service.
+// One call does the work of five reference plugins: a routed veth pair, an address from the node's
+// range, masquerading of traffic that leaves the cluster, host ports and bandwidth limits. The pair
+// is routed, not bridged, so all traffic between pods passes the host's routing and connection
+// tracking. Services therefore work between pods of one node without br_netfilter, and a pod can
+// reach itself through its own Service.
 //
-// Data flow: the runtime runs the binary with CNI_COMMAND set and a network
-// configuration on standard input; the plugin allocates from a directory of
-// files under a file lock, sets links, addresses and routes over netlink, and
-// keeps one nftables table per address family. It owns no goroutine and keeps
-// no state of its own beyond that directory.
+// Data flow: the runtime runs the binary with CNI_COMMAND set and a network configuration on
+// standard input. The plugin allocates addresses in a directory of files under a file lock, sets
+// links, addresses and routes through netlink, and maintains one nftables table per address family.
+// It owns no goroutine and keeps no other state.
 //
-// It may be killed at any point. What it does for a sandbox begins with the
-// file of its address and ends with it, and all else can be found from the
-// container's id that is in there: the name of the host's end of the pair is
-// made of it, and rules carry it. So DEL or GC take back whatever was done.
+// It may be killed at any point. A sandbox's address file is created first and removed last, and
+// holds the container ID. Everything else can be found from that ID: the name of the host's veth is
+// derived from it, and the rules carry it. So DEL or GC can undo any partial work.
 //
-// A pod's limit of what it sends is at its own end of the pair, so that nothing is
-// left when the pair goes: whoever may configure the pod's network can lift it.
+// A pod's egress limit is set on its own end of the pair, so that it disappears with the pair. A
+// pod that may configure its own network can lift it.
 //
-// It refuses to carry pod traffic between nodes (routes are the daemon's), to
-// forward host ports of the loopback address, and to chain after another
-// plugin.
+// The plugin does not carry pod traffic between nodes (the daemon sets those routes), does not
+// forward host ports on the IPv6 loopback address, and cannot be chained after another plugin.
 package cni
 
 import (
@@ -63,8 +59,8 @@ type Config struct {
 	ClusterCIDRs []string `json:"clusterCIDRs,omitempty"`
 	// DataDir holds the address allocations; empty means DefaultDataDir.
 	DataDir string `json:"dataDir,omitempty"`
-	// PolicySocket is where the daemon says that a new pod's NetworkPolicies hold; empty
-	// where it does not care for them.
+	// PolicySocket is where the daemon confirms that a new pod's NetworkPolicies are enforced. It
+	// is empty if the daemon does not enforce them.
 	PolicySocket string `json:"policySocket,omitempty"`
 	// RuntimeConfig is filled in by the runtime for the capabilities that the
 	// configuration lists.

@@ -1,9 +1,9 @@
-// Package helper is what the container runtime executes several times for every pod:
-// containerd's shim and the pod network plugin, in one program. The same program encrypts
-// packets between nodes where the kernel cannot, and is the fence.
+// Package helper combines containerd's shim and the CNI plugin, which the container runtime
+// executes several times for every pod. The same binary runs WireGuard where the kernel lacks it,
+// and the fence.
 //
-// That program is moot-shim, which make build packs into the daemon's. A daemon built
-// by go install carries none, so its own program does the same.
+// That binary is moot-shim, which "make build" embeds in the daemon. A daemon built by "go install"
+// embeds none, so its own binary does the same work.
 package helper
 
 import (
@@ -30,9 +30,9 @@ import (
 // shimName is the file name by which containerd starts the shim.
 const shimName = "containerd-shim-runc-v2"
 
-// Run does the work for which this process was started, if it is the shim's or the
-// network plugin's, and reports whether it was. The shim stays with a pod's
-// containers, so that they outlive the daemon; one serves all containers of a pod.
+// Run runs the shim, the CNI plugin, WireGuard or the fence if this process was started as one of
+// them, and reports whether it was. One shim serves all containers of a pod and keeps them running
+// without the daemon.
 func Run() bool {
 	switch {
 	case filepath.Base(os.Args[0]) == shimName:
@@ -42,7 +42,7 @@ func Run() bool {
 	case len(os.Args) == 2 && os.Args[0] == fence.Name:
 		os.Exit(fence.Main(os.Args[1]))
 	case len(os.Args) == 1 && os.Getenv("CNI_COMMAND") != "":
-		// A few milliseconds of work: never worth a collection.
+		// The plugin runs for a few milliseconds, so garbage collection is not worth it.
 		debug.SetGCPercent(-1)
 		os.Exit(cni.Main(os.Getenv))
 	default:
@@ -52,19 +52,18 @@ func Run() bool {
 }
 
 func runShim() {
-	// The daemon's program has more flags and plugins linked in.
+	// The daemon's binary has additional flags and plugins linked in.
 	flag.CommandLine = flag.NewFlagSet(os.Args[0], flag.ExitOnError)
 	registry.Reset()
 	registry.Register(taskPlugin())
-	// Fewer threads, each with its stack. The library sets a collector target
-	// of its own; a memory limit on top, as low as it would need to be, keeps
-	// the collector running all the time.
+	// Fewer threads mean fewer stacks. The library sets its own GC target. An additional memory
+	// limit would have to be so low that the collector would run all the time.
 	runtime.GOMAXPROCS(2)
 	shim.RunShim(context.Background(), manager.NewShimManager("io.containerd.runc.v2"))
 }
 
-// taskPlugin is the task service, the one plugin a shim needs. Upstream's package that
-// registers it would do so in the daemon, too.
+// taskPlugin is the task service, the only plugin that a shim needs. Importing upstream's package
+// would also register it in the daemon.
 func taskPlugin() *plugin.Registration {
 	return &plugin.Registration{
 		Type:     plugins.TTRPCPlugin,

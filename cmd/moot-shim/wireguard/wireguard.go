@@ -1,8 +1,8 @@
-// Package wireguard encrypts packets between nodes whose kernel does not.
+// Package wireguard runs WireGuard in user space on nodes whose kernel lacks it.
 //
-// It is a process of its own beside the daemon, so that pods reach each other while that is
-// down: the protocol's own implementation for user space, at a network device that the daemon
-// sets up through a socket as it does with the kernel's.
+// It is a separate process, so that pods can reach each other while the daemon is down. It uses the
+// protocol's reference implementation. The daemon configures it through a socket, in the same way
+// as a kernel interface.
 package wireguard
 
 import (
@@ -23,8 +23,8 @@ import (
 // Name is the name by which the daemon starts this process.
 const Name = "moot-wireguard"
 
-// Main makes a network device and works for it until it is deleted or the process is told
-// to end. It returns the process's exit status.
+// Main creates an interface and serves it until it is deleted or the process gets a signal. It
+// returns the exit status.
 func Main(link string) int {
 	if err := run(link); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -33,9 +33,9 @@ func Main(link string) int {
 	return 0
 }
 
-// sparing prints a line a second at most: while the network is down there is one for each
-// packet.
-func sparing(print func(string, ...any)) func(string, ...any) {
+// rateLimited prints at most one line per second. While the network is down, every packet causes a
+// line.
+func rateLimited(print func(string, ...any)) func(string, ...any) {
 	var last atomic.Int64
 	return func(format string, args ...any) {
 		now, before := time.Now().Unix(), last.Load()
@@ -48,7 +48,7 @@ func sparing(print func(string, ...any)) func(string, ...any) {
 func run(link string) error {
 	network, err := tun.CreateTUN(link, device.DefaultMTU)
 	if err != nil {
-		return fmt.Errorf("make network device %s: %w", link, err)
+		return fmt.Errorf("create interface %s: %w", link, err)
 	}
 	socket, err := ipc.UAPIOpen(link)
 	if err != nil {
@@ -60,7 +60,7 @@ func run(link string) error {
 	}
 	defer func() { _ = listener.Close() }()
 	d := device.NewDevice(network, conn.NewDefaultBind(), &device.Logger{
-		Verbosef: device.DiscardLogf, Errorf: sparing(log.New(os.Stderr, "", log.LstdFlags).Printf),
+		Verbosef: device.DiscardLogf, Errorf: rateLimited(log.New(os.Stderr, "", log.LstdFlags).Printf),
 	})
 	defer d.Close()
 	failed := make(chan error, 1)
@@ -80,7 +80,7 @@ func run(link string) error {
 	case <-end:
 	case <-d.Wait():
 	case err := <-failed:
-		return fmt.Errorf("take settings: %w", err)
+		return fmt.Errorf("accept connection for settings: %w", err)
 	}
 	return nil
 }

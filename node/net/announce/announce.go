@@ -26,17 +26,17 @@ import (
 )
 
 const (
-	lookEvery = 5 * time.Second // at the node's devices
-	retry     = 5 * time.Second // after the Node could not be written
+	deviceCheck = 5 * time.Second // interval at which the node's interfaces are checked
+	retry       = 5 * time.Second // delay after a failed write of the Node
 )
 
-// Config is what an [Announcer] is told.
+// Config configures an [Announcer].
 type Config struct {
 	NodeName string
 	Pool     loadbalancer.Pool // empty: nothing is announced here
 	// Members lists the nodes as this one sees them, itself included. It must be quick.
 	Members func() []Member
-	// Devices lists those by which other machines reach this one.
+	// Devices lists the interfaces through which other machines reach this node.
 	Devices    func() ([]string, error)
 	Kubeconfig string // of a client that reads Nodes, Services and EndpointSlices, and writes this Node
 	Log        *slog.Logger
@@ -68,8 +68,8 @@ func newAnnouncer(cfg Config, client kubernetes.Interface) *Announcer {
 	return &Announcer{cfg: cfg, client: client, change: make(chan struct{}, 1), republish: make(chan struct{}, 1)}
 }
 
-// Run announces until ctx ends, and then returns nil. members says that there may be other
-// members. Without a pool it only takes back what the Node's annotations say.
+// Run announces addresses until ctx ends, and then returns nil. members signals that the members
+// may have changed. Without a pool it only removes the Node's annotations.
 func (a *Announcer) Run(ctx context.Context, members <-chan struct{}) error {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -93,7 +93,7 @@ func (a *Announcer) Run(ctx context.Context, members <-chan struct{}) error {
 			AddFunc: func(any) { a.poke() }, UpdateFunc: func(any, any) { a.poke() }, DeleteFunc: func(any) { a.poke() },
 		})
 		if err = errors.Join(err, informer.SetTransform(trim)); err != nil {
-			return fmt.Errorf("watch who has addresses: %w", err)
+			return fmt.Errorf("watch objects for address announcements: %w", err)
 		}
 		running.Go(func() { informer.RunWithContext(ctx) })
 	}
@@ -103,7 +103,7 @@ func (a *Announcer) Run(ctx context.Context, members <-chan struct{}) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	running.Go(func() { a.keepNode(ctx, nodes.GetStore()) })
+	running.Go(func() { a.syncNode(ctx, nodes.GetStore()) })
 	if a.cfg.Pool.Empty() {
 		<-ctx.Done()
 		return nil
@@ -119,22 +119,22 @@ func (a *Announcer) Run(ctx context.Context, members <-chan struct{}) error {
 	return nil
 }
 
-// loop keeps the answers and announcements like the cluster.
+// loop keeps the answers and announcements in sync with the cluster.
 func (a *Announcer) loop(ctx context.Context, members <-chan struct{}, look func() cluster) {
 	links := newLinks(a.cfg.Log, a.cfg.Pool)
 	defer links.close()
 	plan := schedule{}
-	devices := time.NewTicker(lookEvery)
+	devices := time.NewTicker(deviceCheck)
 	defer devices.Stop()
 	due := time.NewTimer(0)
 	defer due.Stop()
-	a.lookAtDevices(links)
+	a.syncDevices(links)
 	for {
 		now := time.Now()
-		came, went := plan.follow(a.cfg.NodeName, choose(look(), a.cfg.Pool), now)
-		if len(came)+len(went) > 0 {
+		added, removed := plan.follow(a.cfg.NodeName, choose(look(), a.cfg.Pool), now)
+		if len(added)+len(removed) > 0 {
 			links.answer(slices.Collect(maps.Keys(plan)))
-			a.cfg.Log.Info("other addresses of LoadBalancer Services are announced here", "new", came, "gone", went)
+			a.cfg.Log.Info("the LoadBalancer addresses that this node announces changed", "new", added, "gone", removed)
 		}
 		addresses, next := plan.due(now)
 		links.announce(addresses)
@@ -147,34 +147,34 @@ func (a *Announcer) loop(ctx context.Context, members <-chan struct{}, look func
 			return
 		case <-a.change:
 		case <-members:
-			a.poke() // this node's own birth may be another
+			a.poke() // this node's own start time may have changed
 		case <-due.C:
 		case address := <-links.heard:
 			plan.contest(address, time.Now())
 		case <-devices.C:
-			if a.lookAtDevices(links) {
+			if a.syncDevices(links) {
 				links.announce(slices.Collect(maps.Keys(plan)))
 			}
 		}
 	}
 }
 
-// lookAtDevices reports whether there are new ones.
-func (a *Announcer) lookAtDevices(links *links) bool {
+// syncDevices updates the interfaces and reports whether there are new ones.
+func (a *Announcer) syncDevices(links *links) bool {
 	names, err := a.cfg.Devices()
 	if err != nil {
-		a.cfg.Log.Warn("the node's devices are not known, trying again", "err", err)
+		a.cfg.Log.Warn("cannot list the node's interfaces, retrying", "err", err)
 		return false
 	}
 	return links.follow(names)
 }
 
-// keepNode keeps the Node's annotations until ctx ends, beside the loop, which must not
-// wait for the API.
-func (a *Announcer) keepNode(ctx context.Context, nodes cache.Store) {
+// syncNode maintains the Node's annotations until ctx ends. It has a separate goroutine because the
+// main loop must not wait for the API.
+func (a *Announcer) syncNode(ctx context.Context, nodes cache.Store) {
 	for ctx.Err() == nil {
 		var again <-chan time.Time
-		// Its kubelet registers a Node that is not there, which is a change.
+		// If the Node is missing, the informer fires when the kubelet registers it.
 		if obj, there, err := nodes.GetByKey(a.cfg.NodeName); err == nil && there && !a.publish(ctx, obj.(*corev1.Node)) {
 			again = time.After(retry)
 		}
@@ -186,7 +186,7 @@ func (a *Announcer) keepNode(ctx context.Context, nodes cache.Store) {
 	}
 }
 
-// publish writes the annotations that differ, and reports whether that is done.
+// publish writes the annotations that differ, and reports whether that succeeded.
 func (a *Announcer) publish(ctx context.Context, node *corev1.Node) bool {
 	want := map[string]string{}
 	if !a.cfg.Pool.Empty() {
@@ -218,17 +218,17 @@ func (a *Announcer) publish(ctx context.Context, node *corev1.Node) bool {
 		_, err = a.client.CoreV1().Nodes().Patch(ctx, node.Name, types.MergePatchType, patch, metav1.PatchOptions{})
 	}
 	if err != nil && ctx.Err() == nil {
-		a.cfg.Log.Warn("the other nodes do not know yet which addresses are announced here", "pool", a.cfg.Pool.String(), "err", err)
+		a.cfg.Log.Warn("cannot publish this node's address pool, retrying", "pool", a.cfg.Pool.String(), "err", err)
 	}
 	return err == nil
 }
 
-// poke has both goroutines look again.
+// poke wakes both goroutines.
 func (a *Announcer) poke() {
 	for _, ch := range []chan struct{}{a.change, a.republish} {
 		select {
 		case ch <- struct{}{}:
-		default: // one is waiting already
+		default: // a signal is already pending
 		}
 	}
 }
@@ -241,7 +241,7 @@ func listed[T any](informer cache.SharedIndexInformer) []T {
 	return out
 }
 
-// trimNode leaves of a Node what is looked at.
+// trimNode keeps only the Node fields that this package reads.
 func trimNode(obj any) (any, error) {
 	n, ok := obj.(*corev1.Node)
 	if !ok {

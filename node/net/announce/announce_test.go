@@ -18,12 +18,12 @@ import (
 // The Node says what is announced there and by which daemon, as long as there is a pool.
 func TestNodeSaysWhatIsAnnounced(t *testing.T) {
 	client := fake.NewClientset(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n1", Annotations: map[string]string{"other": "stays"}}})
-	start := func(text, birth string) (stop func()) {
+	start := func(text, startTime string) (stop func()) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan error, 1)
 		a := newAnnouncer(Config{
 			NodeName: "n1", Pool: pool(t, text), Log: slog.New(slog.DiscardHandler),
-			Members: func() []Member { return []Member{{"n2", "7", true}, {"n1", birth, true}} },
+			Members: func() []Member { return []Member{{"n2", "7", true}, {"n1", startTime, true}} },
 			Devices: func() ([]string, error) { return nil, nil },
 		}, client)
 		go func() { done <- a.Run(ctx, nil) }()

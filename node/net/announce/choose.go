@@ -12,17 +12,17 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// ReadyAnnotation of a Node is the birth of the daemon that announces addresses there.
+// ReadyAnnotation of a Node holds the start time of the daemon that announces addresses there.
 const ReadyAnnotation = "moot.local/load-balancer-announcer"
 
 // Member is a node of the cluster, as this node sees it.
 type Member struct {
 	Name  string
-	Birth string // of its daemon; another after each start
+	Birth string // start time of its daemon
 	Alive bool
 }
 
-// cluster is what [choose] decides by.
+// cluster is the input of [choose].
 type cluster struct {
 	members  []Member
 	nodes    []*corev1.Node
@@ -31,15 +31,15 @@ type cluster struct {
 	hasEndpoint func(s *corev1.Service, node string) bool
 }
 
-// choice is who announces an address.
+// choice names the node that announces an address.
 type choice struct {
 	node string
-	from string // the names of all that could
+	from string // the names of all candidates
 }
 
-// choose returns who announces each address of the pool that Services have. An address
-// without a node that could is left out, and so is one that a node itself has, whatever
-// the pools say: the network would lose that node.
+// choose returns the announcing node for each pool address that Services use. It omits addresses
+// without a candidate. It also omits a node's own address, even if a pool contains it, because
+// announcing it would make that node unreachable.
 func choose(c cluster, pool loadbalancer.Pool) map[netip.Addr]choice {
 	users := map[netip.Addr][]*corev1.Service{}
 	for _, s := range c.services {
@@ -77,24 +77,24 @@ func choose(c cluster, pool loadbalancer.Pool) map[netip.Addr]choice {
 
 // announcers returns the pools of the nodes that announce now.
 func (c cluster) announcers() map[string]loadbalancer.Pool {
-	births := map[string]string{}
+	startTimes := map[string]string{}
 	for _, m := range c.members {
 		if m.Alive {
-			births[m.Name] = m.Birth
+			startTimes[m.Name] = m.Birth
 		}
 	}
 	out := map[string]loadbalancer.Pool{}
 	for _, n := range c.nodes {
 		_, excluded := n.Labels[corev1.LabelNodeExcludeBalancers]
-		if birth := births[n.Name]; birth != "" && birth == n.Annotations[ReadyAnnotation] && !excluded {
+		if startTime := startTimes[n.Name]; startTime != "" && startTime == n.Annotations[ReadyAnnotation] && !excluded {
 			out[n.Name] = loadbalancer.PoolOf(n)
 		}
 	}
 	return out
 }
 
-// best returns, in order, the nodes that answer for the most of the Services that share
-// an address: for those with the policy Local they need a ready pod.
+// best returns, sorted, the nodes that can serve the most of the Services that share an address. A
+// Service with the policy Local needs a ready pod on the node.
 func (c cluster) best(a netip.Addr, services []*corev1.Service, pools map[string]loadbalancer.Pool) []string {
 	var out []string
 	most := 1
@@ -119,12 +119,12 @@ func (c cluster) best(a netip.Addr, services []*corev1.Service, pools map[string
 	return out
 }
 
-// weight is the node's for the address. The heaviest wins (rendezvous hashing), so that a
-// node that comes or goes changes no other choice.
+// weight returns a node's weight for an address. The highest wins (rendezvous hashing), so a node
+// that joins or leaves affects no other choice.
 func weight(node string, a netip.Addr) uint64 {
 	hash := fnv.New64a()
 	_, _ = hash.Write([]byte(node + " " + a.String()))
-	// The last bytes hardly reach the upper bits of this hash, which decide.
+	// Mix the bits: the last bytes barely affect FNV's upper bits, which decide the order.
 	x := hash.Sum64()
 	x ^= x >> 33
 	x *= 0xff51afd7ed558ccd

@@ -84,8 +84,8 @@ func TestChoose(t *testing.T) {
 			for _, n := range nodes {
 				m := Member{Name: n.Name, Birth: "1"}
 				for word := range strings.FieldsSeq(test.alive) {
-					if name, birth, _ := strings.Cut(word, "/"); name == n.Name {
-						m.Alive, m.Birth = true, birth
+					if name, startTime, _ := strings.Cut(word, "/"); name == n.Name {
+						m.Alive, m.Birth = true, startTime
 					}
 				}
 				c.members = append(c.members, m)

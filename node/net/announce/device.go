@@ -17,40 +17,40 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// device answers for addresses of one family on one of the node's links.
+// device answers ARP or NDP on one of the node's interfaces.
 type device struct {
 	link *net.Interface
 	// owns reports whether this node announces the address. It must be quick.
 	owns func(netip.Addr) bool
-	// heard is told of an address that another machine announces. It must not block.
+	// heard receives the addresses that another machine announces. It must not block.
 	heard func(a netip.Addr, by net.HardwareAddr)
 
 	arp *packet.Conn
-	// Neighbour discovery has two sockets: the kernel delivers no packet to an address that
-	// it does not have, and clients ask again at the address itself.
+	// Neighbour discovery needs a packet socket too: clients send later solicitations to the
+	// address itself, and the kernel delivers nothing to an address that it does not have.
 	solicited *packet.Conn
 	ndp       *ndp.Conn
 	source    netip.Addr // the link's own address, which ndp sends from
 	groups    groups
-	joined    map[netip.Addr]bool // groups at which clients ask for IPv6 addresses
+	joined    map[netip.Addr]bool // joined solicited-node multicast groups
 
 	readers sync.WaitGroup
 	broken  chan struct{} // closed when a socket cannot be read any more
 	once    sync.Once
 }
 
-// groups is a link's part in multicast groups.
+// groups manages an interface's multicast groups.
 type groups interface {
 	JoinGroup(group netip.Addr) error
 	LeaveGroup(group netip.Addr) error
 }
 
-// openDevice opens the sockets of a family, and starts to answer. It returns nil for a
-// link on which nobody asks.
+// openDevice opens the sockets for one address family and starts answering. It returns nil for an
+// interface without an Ethernet address.
 func openDevice(name string, v6 bool, owns func(netip.Addr) bool, heard func(netip.Addr, net.HardwareAddr)) (*device, error) {
 	link, err := net.InterfaceByName(name)
 	if err != nil {
-		return nil, fmt.Errorf("find device: %w", err)
+		return nil, fmt.Errorf("find interface: %w", err)
 	}
 	if len(link.HardwareAddr) != 6 {
 		return nil, nil
@@ -96,14 +96,14 @@ func (d *device) openNDP() error {
 	return err
 }
 
-// read hands on packets until the socket is closed or fails, as when its device is gone.
+// read passes packets to take until the socket is closed or fails, as when its interface is gone.
 func (d *device) read(conn *packet.Conn, take func([]byte)) {
 	defer d.once.Do(func() { close(d.broken) })
 	buffer := make([]byte, 1500)
 	for {
 		n, _, err := conn.ReadFrom(buffer)
 		if errors.Is(err, unix.ENETDOWN) {
-			continue // told once; the socket goes on when the link is up again
+			continue // reported once; the socket works again when the link is up
 		}
 		if err != nil {
 			return
@@ -112,7 +112,7 @@ func (d *device) read(conn *packet.Conn, take func([]byte)) {
 	}
 }
 
-// isCurrent reports whether the link is there and still the same.
+// isCurrent reports whether the interface still exists unchanged.
 func (d *device) isCurrent() bool {
 	link, err := net.InterfaceByName(d.link.Name)
 	if err != nil {
@@ -122,8 +122,8 @@ func (d *device) isCurrent() bool {
 	return err == nil && d.fits(link, addresses)
 }
 
-// fits reports whether the sockets are of use on the link as it is now. Network managers
-// give links other addresses, from which alone the kernel sends then.
+// fits reports whether the sockets still work on the interface. Network managers may change its
+// addresses, and the kernel then sends only from the new ones.
 func (d *device) fits(link *net.Interface, addresses []net.Addr) bool {
 	hasSource := slices.ContainsFunc(addresses, func(a net.Addr) bool {
 		network, ok := a.(*net.IPNet)
@@ -141,7 +141,7 @@ func (d *device) isBroken() bool {
 	}
 }
 
-// close ends the answers.
+// close stops answering.
 func (d *device) close() error {
 	var errs []error
 	if d.arp != nil {
@@ -163,7 +163,7 @@ func (d *device) takeARP(b []byte) {
 		return
 	}
 	if p.Operation == arp.OperationRequest && p.SenderIP != p.TargetIP && d.owns(p.TargetIP) {
-		_ = d.sendARP(arp.OperationReply, p.TargetIP, p.SenderIP, p.SenderHardwareAddr) // it asks again
+		_ = d.sendARP(arp.OperationReply, p.TargetIP, p.SenderIP, p.SenderHardwareAddr) // the client retries
 	}
 	if d.owns(p.SenderIP) {
 		d.heard(p.SenderIP, p.SenderHardwareAddr)
@@ -173,7 +173,7 @@ func (d *device) takeARP(b []byte) {
 func (d *device) sendARP(operation arp.Operation, a, to netip.Addr, at net.HardwareAddr) error {
 	p, err := arp.NewPacket(operation, d.link.HardwareAddr, a, at, to)
 	if err != nil {
-		return fmt.Errorf("make ARP packet: %w", err)
+		return fmt.Errorf("build ARP packet: %w", err)
 	}
 	b, err := p.MarshalBinary()
 	if err != nil {
@@ -195,7 +195,7 @@ func (d *device) takeNDP(b []byte) {
 	switch m := message.(type) {
 	case *ndp.NeighborSolicitation:
 		if d.owns(m.TargetAddress) {
-			_ = d.advertise(m.TargetAddress, netip.AddrFrom16([16]byte(b[8:24]))) // it asks again
+			_ = d.advertise(m.TargetAddress, netip.AddrFrom16([16]byte(b[8:24]))) // the client retries
 		}
 	case *ndp.NeighborAdvertisement:
 		for _, o := range m.Options {
@@ -206,8 +206,8 @@ func (d *device) takeNDP(b []byte) {
 	}
 }
 
-// advertise tells one machine where an address is, or all if to is unspecified: who
-// looks for a double of its own address has none yet.
+// advertise sends a neighbour advertisement for a. It goes to all nodes if to is unspecified, which
+// is the source of duplicate address detection.
 func (d *device) advertise(a, to netip.Addr) error {
 	solicited := !to.IsUnspecified()
 	if !solicited {
@@ -219,12 +219,12 @@ func (d *device) advertise(a, to netip.Addr) error {
 	}, nil, to)
 }
 
-// announce tells all machines on the link where an address is.
+// announce sends an unsolicited announcement to all machines on the link.
 func (d *device) announce(a netip.Addr) error {
 	switch {
 	case a.Is4() && d.arp != nil:
 		everybody := net.HardwareAddr(bytes.Repeat([]byte{0xff}, 6))
-		// Some machines learn from the one, some from the other.
+		// Some machines learn from requests, others from replies.
 		return errors.Join(d.sendARP(arp.OperationRequest, a, a, everybody), d.sendARP(arp.OperationReply, a, a, everybody))
 	case a.Is6() && d.ndp != nil:
 		return d.advertise(a, netip.IPv6Unspecified())
@@ -232,8 +232,8 @@ func (d *device) announce(a netip.Addr) error {
 	return nil
 }
 
-// join makes the link deliver questions for just these addresses, as far as they are
-// IPv6: those go to a group that follows from the address.
+// join subscribes the interface to the solicited-node multicast groups of exactly these addresses.
+// It ignores IPv4 addresses.
 func (d *device) join(addresses []netip.Addr) error {
 	if d.groups == nil {
 		return nil

@@ -30,7 +30,7 @@ func TestGroupsAreJoinedLater(t *testing.T) {
 	d, refusals := &device{link: link, joined: map[netip.Addr]bool{}, broken: make(chan struct{})}, full(1)
 	d.groups = &refusals
 	l := newLinks(slog.New(slog.DiscardHandler), pool(t, ""))
-	l.devices[place{"lo", corev1.IPv6Protocol}] = d
+	l.devices[deviceKey{"lo", corev1.IPv6Protocol}] = d
 	l.answer([]netip.Addr{netip.MustParseAddr("2001:db8::50")})
 	if len(d.joined) != 0 {
 		t.Fatalf("joined %v", d.joined)

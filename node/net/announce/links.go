@@ -15,26 +15,26 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// links are the devices on which addresses are announced.
+// links are the interfaces on which addresses are announced.
 type links struct {
 	log      *slog.Logger
 	families []corev1.IPFamily
-	devices  map[place]*device
-	told     map[place]string // errors that were logged
+	devices  map[deviceKey]*device
+	logged   map[deviceKey]string // errors that were logged
 
 	owned atomic.Pointer[map[netip.Addr]bool]
 	heard chan netip.Addr // announced by another machine
 	own   atomic.Pointer[[]string]
 }
 
-// place is where a [device] answers.
-type place struct {
+// deviceKey identifies a [device].
+type deviceKey struct {
 	name   string
 	family corev1.IPFamily
 }
 
 func newLinks(log *slog.Logger, pool loadbalancer.Pool) *links {
-	l := &links{log: log, devices: map[place]*device{}, told: map[place]string{}, heard: make(chan netip.Addr, 16)}
+	l := &links{log: log, devices: map[deviceKey]*device{}, logged: map[deviceKey]string{}, heard: make(chan netip.Addr, 16)}
 	for _, family := range []corev1.IPFamily{corev1.IPv4Protocol, corev1.IPv6Protocol} {
 		if pool.Has(family) {
 			l.families = append(l.families, family)
@@ -45,22 +45,21 @@ func newLinks(log *slog.Logger, pool loadbalancer.Pool) *links {
 	return l
 }
 
-// follow opens and closes devices until they are those that are named, and has each answer.
-// It reports whether there are new ones.
+// follow opens the named interfaces and closes all others. It reports whether there are new ones.
 func (l *links) follow(names []string) bool {
 	for at, d := range l.devices {
 		if slices.Contains(names, at.name) && !d.isBroken() && d.isCurrent() {
 			continue
 		}
 		if err := d.close(); err != nil {
-			l.log.Debug("a device was not closed cleanly", "device", at.name, "err", err)
+			l.log.Debug("cannot close the sockets of an interface", "device", at.name, "err", err)
 		}
 		delete(l.devices, at)
 	}
 	added := false
 	for _, name := range names {
 		for _, family := range l.families {
-			at := place{name, family}
+			at := deviceKey{name, family}
 			if l.devices[at] != nil {
 				continue
 			}
@@ -81,19 +80,19 @@ func (l *links) follow(names []string) bool {
 	return added
 }
 
-// warn logs an error of a device once.
-func (l *links) warn(at place, err error) {
+// warn logs an interface's error once.
+func (l *links) warn(at deviceKey, err error) {
 	text := ""
 	if err != nil {
 		text = err.Error()
 	}
-	if text != "" && text != l.told[at] {
-		l.log.Warn("addresses of LoadBalancer Services may not be found on this device, trying again", "device", at.name, "family", at.family, "err", err)
+	if text != "" && text != l.logged[at] {
+		l.log.Warn("cannot announce LoadBalancer addresses on this interface, retrying", "device", at.name, "family", at.family, "err", err)
 	}
-	l.told[at] = text
+	l.logged[at] = text
 }
 
-// answer makes the devices answer for these addresses, and no others.
+// answer makes the interfaces answer for exactly these addresses.
 func (l *links) answer(addresses []netip.Addr) {
 	owned := map[netip.Addr]bool{}
 	for _, a := range addresses {
@@ -103,7 +102,7 @@ func (l *links) answer(addresses []netip.Addr) {
 	l.join()
 }
 
-// join has the devices hear questions for the addresses.
+// join subscribes the interfaces to the multicast groups of the addresses.
 func (l *links) join() {
 	addresses := slices.Collect(maps.Keys(*l.owned.Load()))
 	for at, d := range l.devices {
@@ -111,7 +110,7 @@ func (l *links) join() {
 	}
 }
 
-// announce tells everybody where addresses are.
+// announce announces the addresses on all interfaces.
 func (l *links) announce(addresses []netip.Addr) {
 	for at, d := range l.devices {
 		var errs []error
@@ -128,14 +127,14 @@ func (l *links) announce(addresses []netip.Addr) {
 
 func (l *links) owns(a netip.Addr) bool { return (*l.owned.Load())[a] }
 
-// hear is told what is announced; what another device of this node said does not count.
+// hear handles a received announcement. It ignores those from this node's other interfaces.
 func (l *links) hear(a netip.Addr, by net.HardwareAddr) {
 	if slices.Contains(*l.own.Load(), by.String()) {
 		return
 	}
 	select {
 	case l.heard <- a:
-	default: // the next one will be heard
+	default: // the next announcement will get through
 	}
 }
 

@@ -159,7 +159,7 @@ func TestNeighboursFindAddresses(t *testing.T) {
 		}
 	}
 	if err := open(l)(); err != nil {
-		t.Fatalf("open devices: %v, %v", err, l.told)
+		t.Fatalf("open devices: %v, %v", err, l.logged)
 	}
 	own, err := net.InterfaceByName("eth0")
 	if err != nil {

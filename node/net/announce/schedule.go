@@ -6,34 +6,35 @@ import (
 )
 
 const (
-	// defendAfter is how long after somebody else has announced an address this node
-	// announces it again. Each time doubles it, up to defendMost: when two nodes do not see
-	// each other but the same clients, neither takes turns with the other for ever.
+	// defendAfter is the delay before this node repeats its announcement after another machine
+	// announced the same address. It doubles each time, up to defendMost. So two nodes that reach
+	// the same clients but not each other do not take turns forever.
 	defendAfter, defendMost = 3 * time.Second, 10 * time.Minute
 )
 
-// pauses are between the announcements of an address that is new here: some may be lost.
+// pauses are the delays between the announcements of a new address. It is announced several times
+// because packets may be lost.
 func pauses() []time.Duration {
 	return []time.Duration{100 * time.Millisecond, 900 * time.Millisecond, time.Second, 2 * time.Second}
 }
 
-// schedule says when the addresses of this node are announced unasked.
+// schedule holds the times of this node's unsolicited announcements.
 type schedule map[netip.Addr]*entry
 
 type entry struct {
-	from   string        // the nodes that it was chosen from
-	sent   int           // announcements since it was
+	from   string        // the candidates that this node was chosen from
+	sent   int           // announcements since that choice
 	next   time.Time     // zero: none
 	defend time.Duration // the pause before the next defence
 }
 
-// follow takes in the choice. It returns the addresses that came and went.
-func (s schedule) follow(self string, chosen map[netip.Addr]choice, now time.Time) (came, went []netip.Addr) {
+// follow updates the schedule from the choices. It returns the added and removed addresses.
+func (s schedule) follow(self string, chosen map[netip.Addr]choice, now time.Time) (added, removed []netip.Addr) {
 	for a, c := range chosen {
 		switch e := s[a]; {
 		case c.node != self:
 		case e == nil:
-			came = append(came, a)
+			added = append(added, a)
 			fallthrough
 		case e.from != c.from:
 			s[a] = &entry{from: c.from, next: now, defend: defendAfter}
@@ -41,11 +42,11 @@ func (s schedule) follow(self string, chosen map[netip.Addr]choice, now time.Tim
 	}
 	for a := range s {
 		if chosen[a].node != self {
-			went = append(went, a)
+			removed = append(removed, a)
 			delete(s, a)
 		}
 	}
-	return came, went
+	return added, removed
 }
 
 // contest notes that another machine has announced the address.
@@ -58,7 +59,7 @@ func (s schedule) contest(a netip.Addr, now time.Time) {
 	e.defend = min(2*e.defend, defendMost)
 }
 
-// due returns what is to be announced now, and when the next is; zero: nothing.
+// due returns the addresses to announce now, and the time of the next announcement, or zero.
 func (s schedule) due(now time.Time) (addresses []netip.Addr, next time.Time) {
 	for a, e := range s {
 		if !e.next.IsZero() && !e.next.After(now) {

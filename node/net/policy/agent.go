@@ -26,19 +26,19 @@ import (
 )
 
 const (
-	settle = 50 * time.Millisecond // changes within this time are handled as one
-	retry  = time.Second           // after something could not be applied
-	renew  = 30 * time.Second      // the programs are put back at least this often
+	settle = 50 * time.Millisecond // changes within this time are batched
+	retry  = time.Second           // delay after a failed sync
+	renew  = 30 * time.Second      // interval at which the programs are attached again
 )
 
-// Config is what an agent is told.
+// Config configures an [Agent].
 type Config struct {
 	NodeName   string
 	Kubeconfig string // of a client that may read pods, and record Events
-	Socket     string // where the pod network plugin asks
+	Socket     string // where the CNI plugin waits for a new pod's policies
 	Pins       string // of the eBPF programs that serve Services
-	// Unsupported waits until it is known what serves Services, and says why policies cannot
-	// hold with it, if so.
+	// Unsupported waits until the Service proxy has chosen its mode. It returns the reason why
+	// policies cannot be enforced in that mode, or "".
 	Unsupported func(context.Context) string
 	Log         *slog.Logger
 }
@@ -55,24 +55,24 @@ func (c *Config) validate() error {
 	return nil
 }
 
-// Agent has policies hold for the pods of one node.
+// Agent enforces NetworkPolicies for the pods of one node.
 type Agent struct {
-	cfg     Config
-	client  kubernetes.Interface
-	trigger chan struct{}
-	asked   chan question
-	warning atomic.Pointer[string]
-	failure atomic.Pointer[string] // of the last step
+	cfg      Config
+	client   kubernetes.Interface
+	trigger  chan struct{}
+	requests chan request
+	warning  atomic.Pointer[string]
+	failure  atomic.Pointer[string] // of the last step
 
-	// The rest is the loop's.
-	why     string // policies cannot hold
-	told    map[types.UID]bool
-	filter  *ebpf.Filter // nil before there is a policy
-	view    *view
-	numbers *numbers
-	pending []question
-	local   map[types.UID]attachment // pods of this node
-	renewed time.Time
+	// Only the loop uses the fields below.
+	why      string // why policies cannot be enforced; empty if they can
+	reported map[types.UID]bool
+	filter   *ebpf.Filter // nil before there is a policy
+	view     *view
+	numbers  *numbers
+	pending  []request
+	local    map[types.UID]attachment // pods of this node
+	renewed  time.Time
 }
 
 // New returns an agent. It starts nothing.
@@ -91,12 +91,12 @@ func New(cfg Config) (*Agent, error) {
 		return nil, fmt.Errorf("build policy client: %w", err)
 	}
 	return &Agent{
-		cfg: cfg, client: client, trigger: make(chan struct{}, 1), asked: make(chan question),
-		told: map[types.UID]bool{}, numbers: newNumbers(), local: map[types.UID]attachment{},
+		cfg: cfg, client: client, trigger: make(chan struct{}, 1), requests: make(chan request),
+		reported: map[types.UID]bool{}, numbers: newNumbers(), local: map[types.UID]attachment{},
 	}, nil
 }
 
-// Warning says that there are policies and why they do not hold here; else it is empty.
+// Warning returns a message if policies exist but are not enforced on this node, or "".
 func (a *Agent) Warning() string {
 	if w := a.warning.Load(); w != nil {
 		return *w
@@ -104,7 +104,7 @@ func (a *Agent) Warning() string {
 	return ""
 }
 
-// Run keeps policies until ctx ends, and then returns nil. What holds goes on to.
+// Run enforces policies until ctx ends, and then returns nil. They stay in force afterwards.
 func (a *Agent) Run(ctx context.Context) error {
 	listener, err := listen(a.cfg.Socket)
 	if err != nil {
@@ -134,8 +134,8 @@ func (a *Agent) loop(ctx context.Context, recorder events.EventRecorder) error {
 		return nil
 	}
 	if list, err := policies.Lister().List(labels.Everything()); a.why != "" || err == nil && len(list) == 0 {
-		if err := ebpf.RemoveFilters(); err != nil { // of a process before
-			a.cfg.Log.Warn("NetworkPolicies that are gone may still hold for some pods", "err", err)
+		if err := ebpf.RemoveFilters(); err != nil { // left by an earlier process
+			a.cfg.Log.Warn("deleted NetworkPolicies may still apply to some pods", "err", err)
 		}
 	}
 	defer func() {
@@ -146,16 +146,16 @@ func (a *Agent) loop(ctx context.Context, recorder events.EventRecorder) error {
 	}()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	told, changed := "", false
+	reported, changed := "", false
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case q := <-a.asked: // a pod waits for it
+		case q := <-a.requests: // a pod waits for it
 			a.pending = append(a.pending, q)
 			a.takeWaiting()
 		case <-a.trigger:
-			if !changed { // a steady stream of changes must not put it off for ever
+			if !changed { // a steady stream of changes must not delay the sync forever
 				timer.Reset(settle)
 			}
 			changed = true
@@ -164,27 +164,27 @@ func (a *Agent) loop(ctx context.Context, recorder events.EventRecorder) error {
 			changed = false
 		}
 		if err := a.step(ctx, policies.Lister(), recorder); err != nil && ctx.Err() == nil {
-			if told != err.Error() {
-				a.cfg.Log.Error("NetworkPolicies do not all hold, trying again", "err", err)
+			if reported != err.Error() {
+				a.cfg.Log.Error("cannot enforce all NetworkPolicies, retrying", "err", err)
 			}
-			told = err.Error()
+			reported = err.Error()
 			timer.Reset(retry)
 		} else {
-			told = ""
+			reported = ""
 			if !changed {
 				timer.Reset(renew)
 			}
 		}
-		failure := told // who asks reads it while the loop goes on
+		failure := reported // a copy, because request handlers read it concurrently
 		a.failure.Store(&failure)
 	}
 }
 
-// takeWaiting takes all questions that are there, for one step to answer.
+// takeWaiting collects all queued requests, so that one step answers them.
 func (a *Agent) takeWaiting() {
 	for {
 		select {
-		case q := <-a.asked:
+		case q := <-a.requests:
 			a.pending = append(a.pending, q)
 		default:
 			return
@@ -192,7 +192,7 @@ func (a *Agent) takeWaiting() {
 	}
 }
 
-// step has everything hold that is known by now, and answers whom it can.
+// step applies the current policies and answers the requests that it can.
 func (a *Agent) step(ctx context.Context, lister networkinglisters.NetworkPolicyLister, recorder events.EventRecorder) error {
 	policies, err := lister.List(labels.Everything())
 	if err != nil {
@@ -203,12 +203,12 @@ func (a *Agent) step(ctx context.Context, lister networkinglisters.NetworkPolicy
 			return err
 		}
 	}
-	a.tell(policies, recorder)
+	a.reportNotEnforced(policies, recorder)
 	restricted := map[string]bool{}
 	for _, p := range policies {
 		restricted[p.Namespace] = true
 	}
-	a.release(func(q question) bool { return a.filter == nil || !restricted[q.pod.Namespace] })
+	a.release(func(q request) bool { return a.filter == nil || !restricted[q.pod.Namespace] })
 	if a.filter == nil {
 		return nil
 	}
@@ -225,19 +225,19 @@ func (a *Agent) step(ctx context.Context, lister networkinglisters.NetworkPolicy
 		err = errors.Join(err, a.filter.Renew())
 		a.renewed = time.Now()
 	}
-	a.release(func(q question) bool {
+	a.release(func(q request) bool {
 		device, is := deviceOf(q.pod.Interface)
 		return is && a.filter.Enforced(device)
 	})
 	return err
 }
 
-// begin starts what only clusters with policies need.
+// begin loads the programs and starts the informers that only clusters with policies need.
 func (a *Agent) begin(ctx context.Context) error {
 	filter, err := ebpf.OpenFilter(a.cfg.Pins)
 	if err != nil {
-		a.why = fmt.Sprintf("the kernel does not take the eBPF programs for them, restart the daemon to try again: %v", err)
-		if err := ebpf.RemoveFilters(); err != nil { // nobody would change what they hold
+		a.why = fmt.Sprintf("the kernel rejected their eBPF programs; restart the daemon to try again: %v", err)
+		if err := ebpf.RemoveFilters(); err != nil { // nothing would update their rules
 			return fmt.Errorf("remove the programs of an earlier start: %w", err)
 		}
 		return nil
@@ -251,8 +251,9 @@ func (a *Agent) begin(ctx context.Context) error {
 	return nil
 }
 
-// tell records on each policy, once, that it does not hold here.
-func (a *Agent) tell(policies []*networkingv1.NetworkPolicy, recorder events.EventRecorder) {
+// reportNotEnforced sets the warning, and records one Event per policy, if policies cannot be
+// enforced.
+func (a *Agent) reportNotEnforced(policies []*networkingv1.NetworkPolicy, recorder events.EventRecorder) {
 	warning := ""
 	if a.why != "" && len(policies) > 0 {
 		warning = "NetworkPolicies do not hold on this node: " + a.why
@@ -261,20 +262,20 @@ func (a *Agent) tell(policies []*networkingv1.NetworkPolicy, recorder events.Eve
 	if warning == "" {
 		return
 	}
-	told := map[types.UID]bool{}
+	reported := map[types.UID]bool{}
 	for _, p := range policies {
-		if !a.told[p.UID] {
+		if !a.reported[p.UID] {
 			recorder.Eventf(p, nil, corev1.EventTypeWarning, "NotEnforced", "Enforce", "does not hold for pods on node %s: %s", a.cfg.NodeName, a.why)
 		}
-		told[p.UID] = true
+		reported[p.UID] = true
 	}
-	a.told = told
+	a.reported = reported
 }
 
 func (a *Agent) wake() {
 	select {
 	case a.trigger <- struct{}{}:
-	default: // one is waiting already
+	default: // a signal is already pending
 	}
 }
 
@@ -282,7 +283,7 @@ func (a *Agent) wakeBy(informer cache.SharedIndexInformer) error {
 	if _, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
 		AddFunc: func(any) { a.wake() }, UpdateFunc: func(any, any) { a.wake() }, DeleteFunc: func(any) { a.wake() },
 	}); err != nil {
-		return fmt.Errorf("watch what policies go by: %w", err)
+		return fmt.Errorf("watch objects for policies: %w", err)
 	}
 	return nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/mootkube/moot/ebpf"
 )
 
-// cluster is what the pods of this node may exchange with others follows from.
+// cluster is the input of [compile].
 type cluster struct {
 	policies   []*networkingv1.NetworkPolicy
 	namespaces map[string]labels.Set
@@ -18,26 +18,27 @@ type cluster struct {
 	nodes      []node
 }
 
-// node is where a node's own processes, and clients that it sends on, come from.
+// node holds the source addresses of a node's own processes and of the clients that it forwards.
 type node struct {
-	own      []netip.Addr // that people know it by
-	gateways []netip.Addr // of its pod networks: what its packets to pods elsewhere may have
+	own      []netip.Addr // its addresses in the Node's status
+	gateways []netip.Addr // possible source of its packets to pods on other nodes
 }
 
-// pod is what policies go by.
+// pod holds the parts of a pod that policies depend on.
 type pod struct {
 	*kind
 	addresses []netip.Addr
-	device    int // on this node the index of the host's end of its pair of devices, else 0
+	device    int // interface index of its veth on this node; 0 for other nodes' pods
 	isNew     bool
 }
 
-// kind is what policies know many pods by: the replicas of a Deployment are of one.
+// kind groups the pods that policies cannot tell apart, such as the replicas of a Deployment.
 type kind struct {
 	namespace string
 	labels    labels.Set
 	ports     []namedPort
-	// service has no pods: its addresses are nodes', which pods may ask at these ports.
+	// service marks a kind without pods. Its addresses belong to nodes, and pods may reach them
+	// only at these ports.
 	service bool
 }
 
@@ -47,11 +48,11 @@ type namedPort struct {
 	number   uint16
 }
 
-// compile returns the rules of the pods on this node, for each address that they can meet.
+// compile returns the rules of this node's pods, for every address that they may talk to.
 //
-// Rules are numbered by the policies that they come from, and addresses by what all these
-// rules say of them: the pods of a Deployment have one number, however many they are. What
-// is the same the next time has the same number in n.
+// Rule sets are numbered by the policies that they come from. Addresses get the same number if all
+// rules treat them alike, so the pods of a Deployment share one number, however many there are. n
+// keeps the numbers stable between calls.
 func compile(c cluster, n *numbers) ebpf.Policies {
 	t := newTables(n)
 	for _, p := range c.pods {
@@ -71,7 +72,7 @@ func compile(c cluster, n *numbers) ebpf.Policies {
 	return t.out
 }
 
-// statement is one rule of a policy in one direction: who, and by which ports.
+// statement is one ingress or egress rule of a policy: its peers and its ports.
 type statement struct {
 	everyone bool
 	kinds    []*kind // that selectors match
@@ -81,9 +82,9 @@ type statement struct {
 
 // parsedPolicy is a policy with its selectors looked up.
 type parsedPolicy struct {
-	id      string // another one after each change
+	id      string // changes with every update of the policy
 	applies func(*kind) bool
-	rules   map[networkingv1.PolicyType][]statement // no entry: it says nothing of that direction
+	rules   map[networkingv1.PolicyType][]statement // no entry: the policy does not restrict that direction
 }
 
 // parse reads the policies of the namespaces in which this node has pods.
@@ -136,7 +137,7 @@ func parse(c cluster, kinds map[*kind]bool) []parsedPolicy {
 	return out
 }
 
-// match lists the kinds of pods that a peer's selectors mean.
+// match lists the kinds of pods that a peer's selectors match.
 func match(peer networkingv1.NetworkPolicyPeer, own string, namespaces map[string]labels.Set, byNamespace map[string][]*kind) []*kind {
 	pods := labels.Everything()
 	if peer.PodSelector != nil {
@@ -163,7 +164,7 @@ func match(peer networkingv1.NetworkPolicyPeer, own string, namespaces map[strin
 	return out
 }
 
-// selector matches nothing when it is not valid, which the API server does not let in.
+// selector converts a label selector. An invalid one matches nothing; the API server rejects those.
 func selector(s *metav1.LabelSelector) labels.Selector {
 	parsed, err := metav1.LabelSelectorAsSelector(s)
 	if err != nil {

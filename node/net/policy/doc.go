@@ -1,25 +1,26 @@
-// Package policy has NetworkPolicies hold for the pods of this node.
+// Package policy enforces NetworkPolicies for the pods of this node.
 //
-// Data flow: informers watch policies and, from the first policy on, pods, namespaces and
-// the endpoints of the cluster's DNS. On every change all of them are compiled (compile.go,
-// tables.go: pure) into numbers of rules, addresses and ports, which package ebpf writes for
-// its programs at the pods' devices. They hold without the daemon, too.
+// Data flow: informers watch policies and, once there is one, pods, namespaces, nodes and the
+// endpoints of the cluster's DNS. On every change, pure functions (compile.go, tables.go) compile
+// them into numbered sets of rules, addresses and ports. Package ebpf writes these for its programs
+// on the pods' interfaces, which also work without the daemon.
 //
-// The pod network plugin asks before it returns, so that the policies of a new pod hold
-// before its first packet (package node/net/host has the question). A pod in a namespace
-// without policies is answered at once.
+// The CNI plugin waits for this package, so a new pod's policies are enforced before its first
+// packet (the client is in node/net/host). A pod in a namespace without policies is answered at
+// once.
 //
-// What the standard leaves open:
+// Where the standard leaves a choice:
+//
 //   - Pods in the host's network are neither subjects nor peers.
 //   - A pod and its own node always reach each other. Other nodes are plain addresses.
-//   - The daemons' DNS is taken for pods of kube-system with the label k8s-app=kube-dns.
-//   - Open connections that a change does not let through any more end. One that a pod
-//     began goes on while it may reach the other side.
-//   - Protocols without ports, ICMP among them, pass where a rule names no ports.
+//   - The daemons' DNS counts as pods in kube-system with the label k8s-app=kube-dns.
+//   - Open connections end when a change no longer allows them. A connection that a pod
+//     opened continues as long as the pod may reach the other side.
+//   - Protocols without ports, such as ICMP, pass if a rule names no ports.
 //
-// It wants Services served by eBPF: with kube-proxy a pod's packets have the addresses of
-// Services where the programs see them. Then, and on a kernel that refuses the programs,
-// each policy gets an Event that says so.
+// Enforcement needs Services served by eBPF: with kube-proxy, the programs would see Service
+// addresses instead of pod addresses. In that case, and on a kernel that rejects the programs, each
+// policy gets a warning Event.
 //
 // [Agent.Run] owns the goroutines.
 package policy

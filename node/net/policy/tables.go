@@ -14,15 +14,15 @@ import (
 	"github.com/mootkube/moot/ebpf"
 )
 
-// numbers stay the same from one time to the next.
+// numbers keeps the numbers of rule sets, peer sets and port sets stable between compilations.
 type numbers struct{ rules, columns, ports numbering }
 
 func newNumbers() *numbers { return &numbers{numbering{}, numbering{}, numbering{}} }
 
-// full says whether so much was numbered that it is worth to begin anew.
+// full reports whether so many numbers are in use that it is worth starting over.
 func (n *numbers) full() bool { return len(n.rules)+len(n.columns)+len(n.ports) > 1<<16 }
 
-// numbering gives equal texts one number, from 1 on.
+// numbering gives equal strings the same number, counting from 1.
 type numbering map[string]uint32
 
 func (n numbering) of(text string) uint32 {
@@ -32,24 +32,25 @@ func (n numbering) of(text string) uint32 {
 	return n[text]
 }
 
-// tables collects what each of the rules says of whom.
+// tables collects which ports each rule set allows for each peer.
 type tables struct {
 	*numbers
 	out   ebpf.Policies
 	kinds map[*kind]bool
 
-	stated   map[uint32]bool // rules that are in these:
+	stated   map[uint32]bool // rule sets that are already in the fields below
 	everyone column
 	byKind   map[*kind]column
 	byBlock  map[netip.Prefix][]block
 
-	edges   map[netip.Prefix]bool // of blocks and of exceptions
-	lengths [129]bool             // of edges
+	edges   map[netip.Prefix]bool // the prefixes of all IP blocks and their exceptions
+	lengths [129]bool             // the prefix lengths in edges
 	known   map[area]uint32
-	allowed map[uint32]bool // numbers of addresses that are in out.Allowed
+	allowed map[uint32]bool // peer sets that are already in out.Allowed
 }
 
-// area is where addresses have one number: those of some pods, or of none, between edges.
+// area is a group of addresses that share a peer set: those with the same kind of pod, or no pod,
+// and the same longest matching edge.
 type area struct {
 	pods *kind
 	in   netip.Prefix
@@ -63,10 +64,10 @@ func newTables(n *numbers) *tables {
 	}
 }
 
-// column is what each of the rules lets through to or from somebody.
-type column map[uint32]reach
+// column maps each rule set to the ports that it allows for one peer.
+type column map[uint32]portSet
 
-func (c column) add(rules uint32, r reach) {
+func (c column) add(rules uint32, r portSet) {
 	if r.everything || len(r.ranges) > 0 {
 		c[rules] = c[rules].with(r)
 	}
@@ -81,24 +82,24 @@ func (c column) addAll(d column) {
 func (c column) addBlocks(blocks []block, at netip.Prefix) {
 	for _, b := range blocks {
 		if b.covers(at) {
-			c.add(b.rules, b.reach)
+			c.add(b.rules, b.portSet)
 		}
 	}
 }
 
-// reach is the ports that are let through.
-type reach struct {
+// portSet is a set of allowed ports.
+type portSet struct {
 	everything bool
 	ranges     []ebpf.PortRange
 }
 
-func (r reach) with(s reach) reach {
-	return reach{r.everything || s.everything, slices.Concat(r.ranges, s.ranges)}
+func (r portSet) with(s portSet) portSet {
+	return portSet{r.everything || s.everything, slices.Concat(r.ranges, s.ranges)}
 }
 
-// at returns what of r leads to some ports.
-func (r reach) at(ports []namedPort) reach {
-	var out reach
+// at returns the intersection of r and the given ports.
+func (r portSet) at(ports []namedPort) portSet {
+	var out portSet
 	for _, p := range ports {
 		if r.everything || slices.ContainsFunc(r.ranges, func(o ebpf.PortRange) bool {
 			return o.Protocol == p.protocol && o.First <= p.number && p.number <= o.Last
@@ -109,8 +110,8 @@ func (r reach) at(ports []namedPort) reach {
 	return out
 }
 
-// merged returns the ranges in order, none of which touches the next.
-func (r reach) merged() []ebpf.PortRange {
+// merged returns the ranges sorted, with adjacent and overlapping ones joined.
+func (r portSet) merged() []ebpf.PortRange {
 	sorted := slices.SortedFunc(slices.Values(r.ranges), func(a, b ebpf.PortRange) int {
 		return cmp.Or(cmp.Compare(a.Protocol, b.Protocol), cmp.Compare(a.First, b.First))
 	})
@@ -125,24 +126,23 @@ func (r reach) merged() []ebpf.PortRange {
 	return out
 }
 
-// block is a block of addresses in some rules.
+// block is an IP block in a rule set.
 type block struct {
 	rules  uint32
 	except []netip.Prefix
-	reach
+	portSet
 }
 
 func (b block) covers(p netip.Prefix) bool {
 	return !slices.ContainsFunc(b.except, func(e netip.Prefix) bool { return e.Bits() <= p.Bits() && e.Contains(p.Addr()) })
 }
 
-// rulesOf returns the number of the rules that pods of a kind have in one direction: 0 if
-// no policy speaks of it.
+// rulesOf returns the rule set of a kind of pod in one direction, or 0 if no policy restricts it.
 func (t *tables) rulesOf(policies []parsedPolicy, subject *kind, direction networkingv1.PolicyType) uint32 {
 	var statements []statement
 	var from []string
 	for _, p := range policies {
-		if of, speaks := p.rules[direction]; speaks && p.applies(subject) {
+		if of, restricts := p.rules[direction]; restricts && p.applies(subject) {
 			from, statements = append(from, p.id), append(statements, of...)
 		}
 	}
@@ -152,7 +152,7 @@ func (t *tables) rulesOf(policies []parsedPolicy, subject *kind, direction netwo
 	slices.Sort(from)
 	key := fmt.Sprint(direction, from)
 	byName := slices.ContainsFunc(statements, func(s statement) bool { return named(s.ports) })
-	if byName && direction == networkingv1.PolicyTypeIngress { // these names are of the pod's own ports
+	if byName && direction == networkingv1.PolicyTypeIngress { // the names refer to the pod's own ports
 		key += fmt.Sprint(subject.ports)
 	}
 	rules := t.rules.of(key)
@@ -161,28 +161,27 @@ func (t *tables) rulesOf(policies []parsedPolicy, subject *kind, direction netwo
 	}
 	t.stated[rules] = true
 	for _, s := range statements {
-		t.state(rules, s, func(peer *kind) reach {
+		t.addStatement(rules, s, func(peer *kind) portSet {
 			isService := peer != nil && peer.service
 			switch {
 			case direction == networkingv1.PolicyTypeIngress && isService:
-				return reach{}
+				return portSet{}
 			case direction == networkingv1.PolicyTypeIngress:
-				return reachOf(s.ports, subject)
+				return portSetOf(s.ports, subject)
 			case isService:
-				return reachOf(s.ports, peer).at(peer.ports)
+				return portSetOf(s.ports, peer).at(peer.ports)
 			}
-			return reachOf(s.ports, peer)
+			return portSetOf(s.ports, peer)
 		})
 	}
 	return rules
 }
 
-// state notes what a statement lets through to or from whom. Those who are no pods have
-// no named ports.
-func (t *tables) state(rules uint32, s statement, reachOfPeer func(*kind) reach) {
+// addStatement records which ports a statement allows for which peers. Only pods have named ports.
+func (t *tables) addStatement(rules uint32, s statement, portsForPeer func(*kind) portSet) {
 	kinds := s.kinds
 	if s.everyone {
-		t.everyone.add(rules, reachOfPeer(nil))
+		t.everyone.add(rules, portsForPeer(nil))
 		if named(s.ports) {
 			for k := range t.kinds {
 				kinds = append(kinds, k)
@@ -193,18 +192,18 @@ func (t *tables) state(rules uint32, s statement, reachOfPeer func(*kind) reach)
 		if t.byKind[k] == nil {
 			t.byKind[k] = column{}
 		}
-		t.byKind[k].add(rules, reachOfPeer(k))
+		t.byKind[k].add(rules, portsForPeer(k))
 	}
 	for _, b := range s.blocks {
 		cidr, ok := blockOf(b.CIDR)
-		of := block{rules: rules, reach: reachOfPeer(nil)}
+		of := block{rules: rules, portSet: portsForPeer(nil)}
 		for _, text := range b.Except {
 			except, is := blockOf(text)
 			ok = ok && is
 			of.except = append(of.except, except)
 		}
 		if !ok {
-			continue // the API server lets in none
+			continue // the API server rejects invalid blocks
 		}
 		for _, edge := range append(of.except, cidr) {
 			t.edges[edge], t.lengths[edge.Bits()] = true, true
@@ -213,7 +212,7 @@ func (t *tables) state(rules uint32, s statement, reachOfPeer func(*kind) reach)
 	}
 }
 
-// blockOf reads a block as Kubernetes does, which once let in leading zeros.
+// blockOf parses a CIDR as Kubernetes does, which once accepted leading zeros.
 func blockOf(text string) (netip.Prefix, bool) {
 	_, block, err := netutils.ParseCIDRSloppy(text)
 	if err != nil {
@@ -228,9 +227,9 @@ func named(ports []networkingv1.NetworkPolicyPort) bool {
 	return slices.ContainsFunc(ports, func(p networkingv1.NetworkPolicyPort) bool { return p.Port != nil && p.Port.StrVal != "" })
 }
 
-// reachOf reads a list of ports; their names are of the pods that have them.
-func reachOf(ports []networkingv1.NetworkPolicyPort, owner *kind) reach {
-	r := reach{everything: len(ports) == 0}
+// portSetOf converts a list of ports. It resolves named ports with the ports of owner.
+func portSetOf(ports []networkingv1.NetworkPolicyPort, owner *kind) portSet {
+	r := portSet{everything: len(ports) == 0}
 	for _, p := range ports {
 		protocol := ebpf.TCP
 		if p.Protocol != nil {
@@ -258,7 +257,7 @@ func reachOf(ports []networkingv1.NetworkPolicyPort, owner *kind) reach {
 	return r
 }
 
-// protocolOf returns 0 for what has no ports that policies know.
+// protocolOf returns 0 for protocols that policies do not support.
 func protocolOf(p corev1.Protocol) ebpf.Protocol {
 	switch p {
 	case corev1.ProtocolTCP:
@@ -271,8 +270,8 @@ func protocolOf(p corev1.Protocol) ebpf.Protocol {
 	return 0
 }
 
-// numberAddresses gives a number to each address of which the rules say something else
-// than of an unknown one, which has 0.
+// numberAddresses assigns a peer set to each address that the rules treat differently from an
+// unknown address, which is in set 0.
 func (t *tables) numberAddresses(pods []pod) {
 	t.allow(0, t.everyone)
 	for edge := range t.edges {
@@ -280,7 +279,7 @@ func (t *tables) numberAddresses(pods []pod) {
 	}
 	for _, p := range pods {
 		if len(t.byKind[p.kind]) == 0 {
-			continue // as all addresses around it
+			continue // treated like the addresses around it
 		}
 		for _, addr := range p.addresses {
 			host := netip.PrefixFrom(addr, addr.BitLen())
@@ -289,7 +288,7 @@ func (t *tables) numberAddresses(pods []pod) {
 	}
 }
 
-// numberNodes has blocks with a node's address let in what it sends from a gateway, too.
+// numberNodes makes IP blocks that contain a node's address also match its gateway addresses.
 func (t *tables) numberNodes(nodes []node) {
 	if len(t.edges) == 0 {
 		return
@@ -311,8 +310,7 @@ func (t *tables) numberNodes(nodes []node) {
 	}
 }
 
-// around returns the longest edge that an address or a block lies in, and the blocks that
-// it lies in.
+// around returns the longest edge that contains a prefix, and all blocks that contain it.
 func (t *tables) around(at netip.Prefix) (in netip.Prefix, blocks []block) {
 	for length := 0; length <= at.Bits(); length++ {
 		if !t.lengths[length] {
@@ -325,8 +323,7 @@ func (t *tables) around(at netip.Prefix) (in netip.Prefix, blocks []block) {
 	return in, blocks
 }
 
-// numberOf returns the number of addresses that lie between the same edges, and are those
-// of some pods, or of none.
+// numberOf returns the peer set of the [area] that a prefix is in.
 func (t *tables) numberOf(pods *kind, at netip.Prefix) uint32 {
 	in, around := t.around(at)
 	here := area{pods: pods, in: in}
@@ -343,7 +340,7 @@ func (t *tables) numberOf(pods *kind, at netip.Prefix) uint32 {
 	return number
 }
 
-// allow writes what the rules let through to or from the addresses of a number.
+// allow writes the allowed ports of each rule set for one peer set.
 func (t *tables) allow(number uint32, c column) {
 	if t.allowed[number] {
 		return
@@ -360,7 +357,7 @@ func (t *tables) allow(number uint32, c column) {
 	}
 }
 
-// text is the same for equal columns.
+// text returns a canonical string for a column.
 func text(c column) string {
 	var out strings.Builder
 	rules := make([]uint32, 0, len(c))

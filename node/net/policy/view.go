@@ -26,11 +26,11 @@ import (
 
 // attachment is where a pod of this node is connected.
 type attachment struct {
-	device    int // index of the host's end of its pair
+	device    int // interface index of the host end of its veth pair
 	addresses []netip.Addr
 }
 
-// view is what an agent sees of the cluster beside policies.
+// view holds the cluster state that the agent needs, other than the policies.
 type view struct {
 	node       string
 	pods       corelisters.PodLister
@@ -39,12 +39,12 @@ type view struct {
 	nodes      corelisters.NodeLister
 	stop       func()
 
-	// The kernel: a device by its name, and where the route to a pod leads.
+	// Kernel lookups: an interface by its name, and the interface of the route to a pod.
 	device func(string) (int, bool)
 	route  func([]netip.Addr) (int, bool)
 }
 
-// newView returns once it has seen everything.
+// newView starts the informers and returns when they have synced.
 func (a *Agent) newView(ctx context.Context) (*view, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	all := informers.NewSharedInformerFactoryWithOptions(a.client, 0, informers.WithTransform(trim))
@@ -82,7 +82,7 @@ func (a *Agent) newView(ctx context.Context) (*view, error) {
 // configHash has the UID that the container runtime knows a static pod by.
 const configHash = "kubernetes.io/config.hash"
 
-// trim keeps of each pod what policies go by, since there may be thousands.
+// trim keeps only the fields that policies depend on, because there may be thousands of pods.
 func trim(obj any) (any, error) {
 	if n, is := obj.(*corev1.Node); is {
 		n.Status = corev1.NodeStatus{Addresses: n.Status.Addresses}
@@ -116,7 +116,7 @@ func trimManagedFields(obj any) (any, error) {
 	return obj, nil
 }
 
-// same says whether policies treat both alike.
+// same reports whether policies treat both pods alike.
 func same(before, after any) bool {
 	a, isA := before.(*corev1.Pod)
 	b, isB := after.(*corev1.Pod)
@@ -124,9 +124,9 @@ func same(before, after any) bool {
 		equality.Semantic.DeepEqual(a.Labels, b.Labels) && equality.Semantic.DeepEqual(a.Status.PodIPs, b.Status.PodIPs)
 }
 
-// read returns the cluster without its policies. Pods of this node, also those that wait,
-// are entered in local, and those that are gone leave it.
-func (v *view) read(local map[types.UID]attachment, waiting []question) (cluster, error) {
+// read returns the cluster without its policies. It adds this node's pods to local, including the
+// waiting ones, and removes those that are gone.
+func (v *view) read(local map[types.UID]attachment, waiting []request) (cluster, error) {
 	c := cluster{namespaces: map[string]labels.Set{}}
 	namespaces, err := v.namespaces.List(labels.Everything())
 	if err != nil {
@@ -146,7 +146,7 @@ func (v *view) read(local map[types.UID]attachment, waiting []question) (cluster
 	kinds := map[string]*kind{}
 	for _, p := range pods {
 		of := pod{kind: kindOf(p, kinds), addresses: addressesOf(p)}
-		if p.Spec.NodeName == v.node { // its address in the API may be of before a reboot
+		if p.Spec.NodeName == v.node { // its address in the API may predate a reboot
 			at := local[p.UID]
 			of.device, of.addresses, of.isNew = at.device, at.addresses, isNew[p.UID]
 		}
@@ -177,9 +177,9 @@ func nodeOf(n *corev1.Node) node {
 	return out
 }
 
-// attach makes local say where each pod of this node is connected, and returns which are
-// new. A device is one pod's: that of who asked last for it.
-func (v *view) attach(pods []*corev1.Pod, local map[types.UID]attachment, waiting []question) map[types.UID]bool {
+// attach records in local where each pod of this node is connected, and returns the new pods. An
+// interface belongs to the last pod that requested it.
+func (v *view) attach(pods []*corev1.Pod, local map[types.UID]attachment, waiting []request) map[types.UID]bool {
 	isNew, taken, here := map[types.UID]bool{}, map[int]bool{}, map[types.UID]bool{}
 	for _, p := range pods {
 		if p.Spec.NodeName != v.node {
@@ -190,7 +190,7 @@ func (v *view) attach(pods []*corev1.Pod, local map[types.UID]attachment, waitin
 			if !q.isOf(p) {
 				continue
 			}
-			if device, is := v.device(q.pod.Interface); is { // else who asked has given up
+			if device, is := v.device(q.pod.Interface); is { // otherwise the plugin has given up
 				local[p.UID] = attachment{device, q.pod.Addresses}
 				isNew[p.UID], taken[device] = true, true
 			}
@@ -207,16 +207,16 @@ func (v *view) attach(pods []*corev1.Pod, local map[types.UID]attachment, waitin
 		if _, known := local[p.UID]; !here[p.UID] || known {
 			continue
 		}
-		if device, found := v.route(addressesOf(p)); found && !taken[device] { // of a process before
+		if device, found := v.route(addressesOf(p)); found && !taken[device] { // connected before this process started
 			local[p.UID], taken[device] = attachment{device, addressesOf(p)}, true
 		}
 	}
 	return isNew
 }
 
-// isOf says whether it is this pod that waits. Container runtimes know a static pod by
-// another UID, and some tell none.
-func (q question) isOf(p *corev1.Pod) bool {
+// isOf reports whether the request is for this pod. Container runtimes know a static pod by another
+// UID, and some pass none.
+func (q request) isOf(p *corev1.Pod) bool {
 	return q.pod.Namespace == p.Namespace && q.pod.Name == p.Name && slices.Contains([]string{"", string(p.UID), p.Annotations[configHash]}, q.pod.UID)
 }
 
@@ -256,7 +256,7 @@ func deviceOf(name string) (index int, is bool) {
 	return device.Attrs().Index, true
 }
 
-// routeTo returns the device that a pod of this node is reached by.
+// routeTo returns the interface through which a pod of this node is reached.
 func routeTo(addresses []netip.Addr) (device int, found bool) {
 	for _, addr := range addresses {
 		family := netlink.FAMILY_V4
@@ -272,7 +272,7 @@ func routeTo(addresses []netip.Addr) (device int, found bool) {
 	return 0, false
 }
 
-// nameServers are the daemons' DNS, as pods with the labels that policies know DNS by.
+// nameServers returns the daemons' DNS servers as pods with the labels that policies use for DNS.
 func (v *view) nameServers() ([]pod, error) {
 	served, err := v.names.List(labels.Everything())
 	if err != nil {
@@ -286,7 +286,7 @@ func (v *view) nameServers() ([]pod, error) {
 	for _, s := range served {
 		for _, e := range s.Endpoints {
 			if e.TargetRef != nil {
-				continue // a pod, which is there already
+				continue // a real pod, which is already listed
 			}
 			for _, text := range e.Addresses {
 				if addr, err := netip.ParseAddr(text); err == nil {

@@ -24,8 +24,8 @@ func running(name, uid, ip string) *corev1.Pod {
 	return p
 }
 
-func asks(name, uid, device, ip string) question {
-	return question{pod: host.NewPod{Namespace: "shop", Name: name, UID: uid, Interface: device, Addresses: []netip.Addr{netip.MustParseAddr(ip)}}}
+func asks(name, uid, device, ip string) request {
+	return request{pod: host.NewPod{Namespace: "shop", Name: name, UID: uid, Interface: device, Addresses: []netip.Addr{netip.MustParseAddr(ip)}}}
 }
 
 // A device is one pod's, whatever the API still says of addresses.
@@ -46,22 +46,22 @@ func TestPodsAreFoundAtTheirDevices(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		pods    []*corev1.Pod
-		waiting []question
+		waiting []request
 		before  map[types.UID]attachment
 		want    map[types.UID]int
 	}{
 		{name: "a pod of a process before", pods: []*corev1.Pod{running("a", "a", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
-		{name: "a new pod", pods: []*corev1.Pod{running("a", "a", "")}, waiting: []question{asks("a", "a", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
+		{name: "a new pod", pods: []*corev1.Pod{running("a", "a", "")}, waiting: []request{asks("a", "a", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
 		{name: "its address was another's before a reboot", pods: []*corev1.Pod{running("b", "b", "10.42.0.2"), running("a", "a", "")},
-			waiting: []question{asks("a", "a", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
+			waiting: []request{asks("a", "a", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
 		{name: "who was taken for its owner", pods: []*corev1.Pod{running("b", "b", "10.42.0.2"), running("a", "a", "")},
-			before: map[types.UID]attachment{"b": {device: 11}}, waiting: []question{asks("a", "a", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
+			before: map[types.UID]attachment{"b": {device: 11}}, waiting: []request{asks("a", "a", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
 		{name: "a sandbox made again", pods: []*corev1.Pod{running("a", "a", "10.42.0.2")},
-			before: map[types.UID]attachment{"a": {device: 11}}, waiting: []question{asks("a", "a", "veth2", "10.42.0.3")}, want: map[types.UID]int{"a": 12}},
-		{name: "a static pod", pods: []*corev1.Pod{static}, waiting: []question{asks("static", "hash", "veth1", "10.42.0.2")}, want: map[types.UID]int{"mirror": 11}},
-		{name: "a runtime that tells no UID", pods: []*corev1.Pod{running("a", "a", "")}, waiting: []question{asks("a", "", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
-		{name: "the pod of that name before", pods: []*corev1.Pod{running("a", "old", "")}, waiting: []question{asks("a", "new", "veth1", "10.42.0.2")}, want: map[types.UID]int{}},
-		{name: "somebody else's annotation", pods: []*corev1.Pod{forged, running("a", "a", "")}, waiting: []question{asks("a", "a", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
+			before: map[types.UID]attachment{"a": {device: 11}}, waiting: []request{asks("a", "a", "veth2", "10.42.0.3")}, want: map[types.UID]int{"a": 12}},
+		{name: "a static pod", pods: []*corev1.Pod{static}, waiting: []request{asks("static", "hash", "veth1", "10.42.0.2")}, want: map[types.UID]int{"mirror": 11}},
+		{name: "a runtime that tells no UID", pods: []*corev1.Pod{running("a", "a", "")}, waiting: []request{asks("a", "", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
+		{name: "the pod of that name before", pods: []*corev1.Pod{running("a", "old", "")}, waiting: []request{asks("a", "new", "veth1", "10.42.0.2")}, want: map[types.UID]int{}},
+		{name: "somebody else's annotation", pods: []*corev1.Pod{forged, running("a", "a", "")}, waiting: []request{asks("a", "a", "veth1", "10.42.0.2")}, want: map[types.UID]int{"a": 11}},
 		{name: "gone", before: map[types.UID]attachment{"a": {device: 11}}, want: map[types.UID]int{}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

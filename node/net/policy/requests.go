@@ -15,22 +15,22 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// question is a new pod that waits for its policies.
-type question struct {
+// request is a new pod that waits for its policies.
+type request struct {
 	pod    host.NewPod
 	answer chan<- string
-	until  time.Time // nobody waits any more
+	until  time.Time // when the plugin stops waiting
 }
 
 const (
-	longestQuestion = 64 << 10
-	patience        = 25 * time.Second // less than who asks has
+	maxRequestBytes = 64 << 10
+	requestTimeout  = 25 * time.Second // shorter than the plugin's timeout
 )
 
-// listen opens the socket for root alone.
+// listen opens the socket, for root only.
 func listen(path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("remove the last socket for new pods: %w", err)
+		return nil, fmt.Errorf("remove the old socket for new pods: %w", err)
 	}
 	listener, err := net.Listen("unix", path) //nolint:noctx // it does not block
 	if err != nil {
@@ -42,7 +42,7 @@ func listen(path string) (net.Listener, error) {
 	return listener, nil
 }
 
-// answer hands questions to the loop until ctx ends, and its answers back.
+// answer passes requests to the loop and returns its answers, until ctx ends.
 func (a *Agent) answer(ctx context.Context, listener net.Listener) error {
 	stop := context.AfterFunc(ctx, func() { _ = listener.Close() })
 	defer stop()
@@ -53,8 +53,8 @@ func (a *Agent) answer(ctx context.Context, listener net.Listener) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if err != nil { // such as no descriptor left: the daemon goes on, and who asks tries again
-			a.cfg.Log.Warn("cannot hear which pods wait for their policies, trying again", "err", err)
+		if err != nil { // out of descriptors, for example; the daemon goes on and the runtime retries
+			a.cfg.Log.Warn("cannot accept policy requests for new pods, retrying", "err", err)
 			select {
 			case <-time.After(retry):
 			case <-ctx.Done():
@@ -64,27 +64,27 @@ func (a *Agent) answer(ctx context.Context, listener net.Listener) error {
 		open.Go(func() {
 			defer func() { _ = conn.Close() }()
 			if err := a.ask(ctx, conn); err != nil && ctx.Err() == nil {
-				a.cfg.Log.Warn("a new pod's policies were asked for in vain", "err", err)
+				a.cfg.Log.Warn("policy request for a new pod failed", "err", err)
 			}
 		})
 	}
 }
 
 func (a *Agent) ask(ctx context.Context, conn net.Conn) error {
-	until := time.Now().Add(patience)
+	until := time.Now().Add(requestTimeout)
 	if err := conn.SetDeadline(until.Add(time.Second)); err != nil {
 		return err
 	}
 	var pod host.NewPod
-	if err := json.NewDecoder(io.LimitReader(conn, longestQuestion)).Decode(&pod); err != nil {
-		return fmt.Errorf("read the question: %w", err)
+	if err := json.NewDecoder(io.LimitReader(conn, maxRequestBytes)).Decode(&pod); err != nil {
+		return fmt.Errorf("read the request: %w", err)
 	}
 	ctx, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
 	answer := make(chan string, 1)
 	select {
-	case a.asked <- question{pod, answer, until}:
-	case <-ctx.Done(): // told below
+	case a.requests <- request{pod, answer, until}:
+	case <-ctx.Done(): // reported below
 	}
 	select {
 	case text := <-answer:
@@ -100,13 +100,13 @@ func (a *Agent) ask(ctx context.Context, conn net.Conn) error {
 	}
 }
 
-// release lets those pods start whose policies hold.
-func (a *Agent) release(hold func(question) bool) {
-	a.pending = slices.DeleteFunc(a.pending, func(q question) bool {
-		if !hold(q) {
+// release lets the pods start whose policies are enforced.
+func (a *Agent) release(enforced func(request) bool) {
+	a.pending = slices.DeleteFunc(a.pending, func(q request) bool {
+		if !enforced(q) {
 			return time.Now().After(q.until)
 		}
-		q.answer <- host.PoliciesEnforced // has room
+		q.answer <- host.PoliciesEnforced // buffered
 		return true
 	})
 }

@@ -103,7 +103,7 @@ func TestLeastDoubted(t *testing.T) {
 			m := &mdns.Msg{Answer: records(t, tc.answer...), Extra: records(t, tc.extra...)}
 			m.Id, m.Rcode, m.Authoritative = 7, mdns.RcodeSuccess, true
 			before := m.Copy()
-			got := leastDoubted(m, plugin.Zones{"cluster.local."}, byThirdOctet)
+			got := mostReachable(m, plugin.Zones{"cluster.local."}, byThirdOctet)
 			if m.String() != before.String() {
 				t.Errorf("the message was changed:\n%v\nwas\n%v", m, before)
 			}
@@ -139,14 +139,14 @@ func TestRewriteMakesClusterAnswersWary(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := strings.Join(words(parsed(t, out)[0].Tokens[waryName]), " "); got != want {
+		if got := strings.Join(words(parsed(t, out)[0].Tokens[filterDirective]), " "); got != want {
 			t.Errorf("of %q: %q, want %q", corefile, got, want)
 		}
 	}
 	order := directives()
-	if !slices.IsSortedFunc([]string{"rewrite", waryName, "cache", "kubernetes"}, func(a, b string) int {
+	if !slices.IsSortedFunc([]string{"rewrite", filterDirective, "cache", "kubernetes"}, func(a, b string) int {
 		return slices.Index(order, a) - slices.Index(order, b)
-	}) || slices.Index(order, waryName) < 0 {
+	}) || slices.Index(order, filterDirective) < 0 {
 		t.Errorf("order of the plugins: %q", order)
 	}
 }
