@@ -1,8 +1,8 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR Apache-2.0 */
-/* Connections that packets from outside the node belong to. Each has two
- * entries, one for either way, found by what its packets look like as they come;
- * what they become is in the entry, and read backwards that is the key of the
- * other. The daemon's side is in ebpf/packet_flows.go. */
+/* Connection tracking for packets from outside the node. A connection has one entry per
+ * direction. The key describes the arriving packet and the value the translated one;
+ * the reversed value is the key of the other entry. The Go side is in
+ * ebpf/packet_flows.go. */
 #ifndef MOOT_CONNTRACK_H
 #define MOOT_CONNTRACK_H
 
@@ -43,7 +43,7 @@ struct flow {
 	__u16 syn; /* of the client's SYN: tells it sent again from another; 0: none seen */
 };
 
-/* Two entries a connection. The least recently used goes when it is full. */
+/* Two entries per connection. When the map is full, the least recently used is evicted. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, PER_GIB(32768));
@@ -51,7 +51,7 @@ struct {
 	__type(value, struct flow);
 } moot_flows SEC(".maps");
 
-/* The ports of a packet that comes in fragments, which only its first has. */
+/* The ports of a fragmented packet, which only the first fragment carries. */
 struct fragment_key {
 	struct addr src;
 	struct addr dst;
@@ -72,8 +72,8 @@ struct {
 	__type(value, struct ports);
 } moot_fragments SEC(".maps");
 
-/* A device packets come in by, and the addresses this node speaks from when it
- * sends on by it what came from a client. Zero: it has none of the family. */
+/* An interface that receives packets, with the source addresses for client traffic that this
+ * node forwards through it. Zero: it has no address of that family. */
 struct device {
 	struct addr ipv4;
 	struct addr ipv6;
@@ -93,9 +93,9 @@ static __always_inline __u64 quiet(__u64 now, __u64 seen_ns)
 	return now > seen_ns ? now - seen_ns : 0;
 }
 
-/* How long a connection is kept without a packet, as the kernel's own tracking
- * does under kube-proxy; a half-closed one may still carry a long answer. The
- * daemon removes what is past it, by the same times (ebpf/packet_expire.go). */
+/* How long an idle connection is kept, as in the kernel's conntrack under kube-proxy. A
+ * half-closed one may still carry a long answer. The daemon deletes expired entries with the
+ * same timeouts (ebpf/packet_expire.go). */
 static __always_inline __u64 lifetime(const struct flow *f, __u8 proto)
 {
 	const __u8 closed = STATE_CLIENT_FIN | STATE_BACKEND_FIN;

@@ -1,8 +1,8 @@
 //go:build ignore
 // SPDX-License-Identifier: GPL-2.0-only OR Apache-2.0
-/* Destroys the sockets of one network namespace that a Service led to a backend
- * that is gone or does not answer. Each iterator writes a byte for each socket. It
- * wants kernel 6.5, so it is loaded apart from all else. */
+/* Destroys the sockets in one network namespace that a Service connected to a removed or
+ * unreachable backend. Each iterator writes one byte per socket. It needs kernel 6.5, so it is
+ * loaded separately. */
 #include "maps.h"
 #include <linux/in.h>
 #include <linux/in6.h>
@@ -13,7 +13,7 @@
 #define SYN_SENT 2
 #define TIME_WAIT 6
 
-/* Of the kernel's own types what is used here, found by name when it is loaded. */
+/* The used fields of the kernel's types. They are resolved by name at load time. */
 #define KERNEL __attribute__((preserve_access_index))
 
 struct seq_file;
@@ -51,7 +51,7 @@ struct dead_key {
 	__u8 pad;
 };
 
-/* Of whom to end what: the values of moot_dead. */
+/* Which connections to end: the values of moot_dead. */
 enum which { ALL = 0, OPENING = 1 };
 
 struct {

@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR Apache-2.0 */
-/* What the programs and the daemon share. The daemon's side of each layout is
- * in ebpf/maps.go; a test compares the two by BTF. All addresses are 16 bytes
- * in network order, IPv4 as ::ffff:a.b.c.d; ports are in network order. */
+/* Definitions shared by the programs and the daemon. The Go side of each layout is in
+ * ebpf/maps.go; a test compares their sizes. All addresses are 16 bytes in network order, IPv4
+ * as ::ffff:a.b.c.d. Ports are in network order. */
 #ifndef MOOT_MAPS_H
 #define MOOT_MAPS_H
 
@@ -15,8 +15,8 @@ struct addr {
 	__be32 word[4];
 };
 
-/* Where a connection comes from decides who serves it: a socket on this node
- * (internalTrafficPolicy), or a packet from elsewhere (externalTrafficPolicy). */
+/* The origin of a connection selects its backends: a socket on this node
+ * (internalTrafficPolicy), or a packet from outside (externalTrafficPolicy). */
 enum side {
 	SIDE_INSIDE = 0,
 	SIDE_OUTSIDE = 1,
@@ -45,8 +45,8 @@ struct service {
 	__u32 flags;
 };
 
-/* One slot a backend. For SIDE_INSIDE one is taken at random; for SIDE_OUTSIDE by
- * the hash of the client, as a rule by a Maglev table, the same on every node. */
+/* Each backend has one slot. SIDE_INSIDE picks one at random. SIDE_OUTSIDE hashes the client,
+ * usually through a Maglev table that is the same on every node. */
 struct slot_key {
 	__u32 set;
 	__u32 index;
@@ -63,9 +63,9 @@ struct backend {
 	__u16 flags;
 };
 
-/* Most Services have a few backends. These lie beside the service, since each
- * look-up in another map waits for memory that the caches no longer hold. The
- * number is a power of two, and what a 192 byte block of the kernel holds. */
+/* Most Services have few backends. These are stored inline, because each lookup in another map
+ * costs a cache miss. The number is a power of two, and fits into a 192-byte allocation of the
+ * kernel. */
 #define NEAR 4
 
 struct frontend {
@@ -73,19 +73,19 @@ struct frontend {
 	struct backend near[NEAR];
 };
 
-/* A part of a Maglev table: for each of its slots the index of a backend's. The
- * key is the set and the number of the part. A set of one backend has none. The
- * size is what a 512 byte block of the kernel holds beside its own words. */
+/* A part of a Maglev table: each slot holds the index of a backend. The key is the set and the
+ * number of the part. A set with one backend has no table. The size fits into a 512-byte
+ * allocation together with the kernel's own header. */
 #define TABLE_PART 224
 
 struct table {
 	__u16 slot[TABLE_PART];
 };
 
-/* Which backends a frontend has, with their flags: where there is affinity, to
- * check that one still serves, and of every frontend from outside, to let go of a
- * connection that one has not answered yet, or of a flow of UDP, when it goes. Of
- * UDP's also those that drain. */
+/* A frontend's backends by address, with their flags. With affinity, this shows whether a
+ * client's backend still serves. For outside frontends, it shows when to end an unanswered
+ * connection or a UDP flow because its backend is gone. For UDP it also lists the draining
+ * backends. */
 struct member_key {
 	__u32 id;
 	struct addr addr;
@@ -108,14 +108,14 @@ struct affinity {
 	__u64 seen_ns; /* CLOCK_MONOTONIC of the last new connection */
 };
 
-/* Whether the client's time with its backend has not run out. Another CPU may
- * have renewed it later than the clock was read here. */
+/* Whether the client's affinity is still valid. Another CPU may have renewed it after this one
+ * read the clock. */
 static __always_inline int lasts(const struct affinity *a, __u64 now, __u32 affinity_s)
 {
 	return now < a->seen_ns || now - a->seen_ns <= affinity_s * SECOND;
 }
 
-/* The way back for a socket: what it asked for, by what it got. */
+/* Reverse translation for a socket: maps its backend to the address that it asked for. */
 struct origin_key {
 	__u64 cookie; /* of the socket */
 	struct addr addr;
@@ -130,18 +130,18 @@ struct origin {
 	__u16 pad;
 };
 
-/* A range of clients that a frontend lets in. */
+/* A source range that a frontend allows. */
 struct source_key {
 	__u32 prefixlen; /* bits of id and addr together: 32 and up */
 	__u32 id;
 	struct addr addr;
 };
 
-/* How many entries a map has for each GiB of the machine's memory, which the
- * daemon multiplies, up to 8 GiB (ebpf/sizes.go). Of a plain hash that is only a
- * bound, for some 16 bytes an entry, and it refuses more; an LRU hash takes all
- * its memory at once, some 100 bytes an entry and 170 for a connection, and lets
- * go of what was least recently used. */
+/* The size of a map per GiB of memory. The daemon multiplies it, up to 8 GiB
+ * (ebpf/sizes.go). For a plain hash it is only a limit, which costs about 16 bytes per
+ * entry; inserts beyond it fail. An LRU hash allocates all its memory at once, about
+ * 100 bytes per entry and 170 per connection, and evicts the least recently used
+ * entry. */
 #define PER_GIB(n) (n)
 
 struct {

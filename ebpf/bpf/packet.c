@@ -1,20 +1,20 @@
 //go:build ignore
 // SPDX-License-Identifier: GPL-2.0-only OR Apache-2.0
-/* Services for packets that come from outside the node: NodePorts, external
- * addresses, load balancers. A client is led to a backend by the Maglev table of
- * the frontend. To a backend on this node the packet goes on through the stack
- * with only its destination changed, and its answer is turned back as it leaves.
- * To one elsewhere it also takes a source of this node, so that the answer comes
- * back here, and neither way passes the stack: a packet with this node's own
- * address as its source would be refused there.
+/* Services for packets from outside the node: NodePorts, external addresses and load
+ * balancers. The frontend's Maglev table selects the backend. For a local backend,
+ * only the destination is translated and the packet goes on through the stack; the
+ * reply is translated back as it leaves. For a remote backend, the source also
+ * becomes an address of this node, so that the reply returns here. Both directions
+ * then bypass the stack, which would reject a packet with this node's own address as
+ * its source.
  *
- * What cannot be redirected (no route, too large, out of hops) goes to the stack
- * with its client's address; the stack tells the client by ICMP, which is turned
- * back like any answer. A client of a frontend without backends is led to port 0
- * of this node, which nothing can open: the stack refuses it.
+ * A packet that cannot be redirected (no route, too large, TTL expired) goes to the
+ * stack with its client's address. The stack answers with ICMP, which is translated
+ * back like any reply. Without backends, a client is sent to port 0 of this node,
+ * which nothing can open, so the stack rejects it.
  *
- * Where a driver runs moot_uplink_xdp, it sends on the packets of connections that
- * these programs have made and that leave by the device that they came in by. */
+ * If a driver runs moot_uplink_xdp, that forwards the packets of connections that
+ * these programs created, if they leave by the interface that they arrived on. */
 #include "packet.h"
 
 #define PORT_FIRST 10240 /* below where Linux takes ephemeral ports and NodePorts from */
@@ -22,7 +22,7 @@
 #define PORT_TRIES 32
 #define TRIES 4 /* backends can be replaced between two look-ups */
 
-/* Too large for the stack together. No program of these runs inside another. */
+/* Scratch space, too large for the BPF stack. These programs never nest. */
 struct work {
 	struct packet p;
 	struct packet inner;
@@ -127,7 +127,7 @@ static __always_inline int pick(const struct service *svc, __u32 h, __u32 *index
 	return 1;
 }
 
-/* Takes the backend that the client last had, if it is to, else its slot's. */
+/* Takes the client's previous backend if affinity applies, else the one in its slot. */
 static __always_inline int choose(const struct packet *p, const struct service *svc, const struct frontend *front,
 				  const struct frontend_key *fk, __u64 now, struct backend *to)
 {
@@ -193,9 +193,9 @@ static __always_inline int own_address(__u32 ifindex, __u8 ipv6, struct addr *ou
 	return (out->word[0] | out->word[1] | out->word[2] | out->word[3]) != 0;
 }
 
-/* Enters w->reply under a port that no other connection to the backend has:
- * the client's own if it keeps its address and can, else one by its hash, so that
- * a node that forgot the connection gives it the same again. */
+/* Inserts w->reply with a source port that no other connection to the backend uses. That is
+ * the client's own port if it keeps its address and the port is free. Otherwise it follows
+ * from the hash, so a node that forgot the connection chooses the same port again. */
 static __always_inline int claim(struct work *w, __u32 h, __u64 now)
 {
 	other_way(&w->p.key, &w->forward, &w->other);
@@ -209,7 +209,7 @@ static __always_inline int claim(struct work *w, __u32 h, __u64 now)
 		held = bpf_map_lookup_elem(&moot_flows, &w->other);
 		if (!held)
 			continue;
-		/* What is left of this very connection, or of one that is over. */
+		/* A leftover of this same connection, or an expired entry. */
 		if ((same(&held->dst, &w->reply.dst) && same(&held->src, &w->reply.src) &&
 		     held->dport == w->reply.dport && held->sport == w->reply.sport) ||
 		    quiet(now, held->seen_ns) > lifetime(held, w->p.key.proto)) {
@@ -220,9 +220,9 @@ static __always_inline int claim(struct work *w, __u32 h, __u64 now)
 	return 0;
 }
 
-/* A packet that no Service is asked by may go straight to a pod from a port that
- * was led there before. What is kept of that connection, if it is over, would turn
- * the answers; a datagram is always of the latest. */
+/* A client may reach a pod directly from a port that it used for a Service before. The entries
+ * of that finished connection would translate the replies, so they are deleted. A datagram
+ * always belongs to the newest flow. */
 static __always_inline void give_way(struct work *w, __u64 now)
 {
 	struct flow *held;
@@ -245,8 +245,8 @@ static __always_inline void give_way(struct work *w, __u64 now)
 	bpf_map_delete_elem(&moot_flows, &w->other);
 }
 
-/* Whether a socket of this node has a connection that the packet belongs to, which
- * began here from a port that is a frontend's. A SYN begins one, from there. */
+/* Whether the packet belongs to a connection that a local socket opened from a port that is
+ * also a frontend's. A SYN never does: it opens a connection from outside. */
 static __always_inline int is_own(struct __sk_buff *skb, const struct packet *p)
 {
 	struct bpf_sock_tuple at = {};
@@ -279,8 +279,8 @@ static __always_inline int is_own(struct __sk_buff *skb, const struct packet *p)
 	return own;
 }
 
-/* Makes a connection of the packet in w->p. Returns 1, and its entry in
- * w->forward, or else what to do with the packet. */
+/* Creates a connection for the packet in w->p. Returns 1 with its entry in w->forward, or else
+ * the verdict for the packet. */
 static __always_inline int begin(struct __sk_buff *skb, struct work *w, __u64 now)
 {
 	struct frontend_key fk;
@@ -290,7 +290,7 @@ static __always_inline int begin(struct __sk_buff *skb, struct work *w, __u64 no
 	int allowed = 0, took = 0;
 	__u32 h;
 
-	/* As for sockets: another entry may have its memory by now, or half of it. */
+	/* As in sock.c: the entry's memory may have been reused, or be half written. */
 	for (int i = 0; front && i < TRIES; i++) {
 		__u32 set = front->service.set;
 		struct frontend *again;
@@ -355,8 +355,8 @@ static __always_inline int begin(struct __sk_buff *skb, struct work *w, __u64 no
 	return 1;
 }
 
-/* Notes in both entries what the packet tells of the connection. A client's way to
- * this node may change, and the way back with it. */
+/* Updates the connection's state in both entries. The client's path to this node may change,
+ * and the return path with it. */
 static __always_inline void note(struct __sk_buff *skb, struct work *w, struct flow *f, __u64 now)
 {
 	__u32 ifindex = skb->ifindex;
@@ -386,12 +386,12 @@ static __always_inline void note(struct __sk_buff *skb, struct work *w, struct f
 	}
 }
 
-/* Whether the entry still says where the packet belongs. Where nothing was
- * answered yet, or could be told from an answer before, a backend that left the
- * frontend is let go of; the packets of an open connection to one go on. A SYN
- * with another sequence number is a client's that takes its port again: it may not
- * know any more of the connection before, whose backend may be gone without a
- * word. Who forges one for another's connection to a backend that drains ends it. */
+/* Whether the entry is still valid for the packet. An unanswered TCP connection or
+ * a UDP flow ends when its backend leaves the frontend; an established TCP
+ * connection stays. A SYN with another sequence number means that the client reuses
+ * its port: it may have forgotten the old connection, whose backend may have
+ * vanished. A forged SYN can therefore end another client's connection to a
+ * draining backend. */
 static __always_inline int holds(const struct work *w, const struct flow *f, __u64 now)
 {
 	__u8 ignored;
@@ -409,8 +409,8 @@ static __always_inline int holds(const struct work *w, const struct flow *f, __u
 	return serves(f->id, &f->dst, f->dport, &ignored);
 }
 
-/* Forgets the connection of the entry that the packet in w->p was found by. The
- * port of one that was quiet for long may be another's by now. */
+/* Deletes the connection of the packet in w->p. If it was idle for long, its port may belong
+ * to another connection by now. */
 static __always_inline void forget(struct work *w, const struct flow *f)
 {
 	struct flow *other;
@@ -423,7 +423,7 @@ static __always_inline void forget(struct work *w, const struct flow *f)
 	bpf_map_delete_elem(&moot_flows, &w->p.key);
 }
 
-/* To the stack with the client's address, for it to say what is wrong. */
+/* Passes the packet to the stack with the client's address, so that it sends an ICMP error. */
 static __always_inline int complain(struct __sk_buff *skb, struct work *w, const struct flow *f)
 {
 	if (f != &w->forward)
@@ -443,8 +443,8 @@ static __always_inline int complain(struct __sk_buff *skb, struct work *w, const
 	return NEXT;
 }
 
-/* Out by the device, past the stack. The kernel takes off a frame's header first,
- * which a packet without one has to be given. */
+/* Sends the packet out, bypassing the stack. The kernel first strips an Ethernet header, so a
+ * packet without one needs a dummy. */
 static __always_inline int redirect(struct __sk_buff *skb, __u32 ifindex, struct bpf_redir_neigh *to)
 {
 	if (!link_header && bpf_skb_change_head(skb, ETH_HLEN, 0))
@@ -457,7 +457,7 @@ static __always_inline int send_on(struct __sk_buff *skb, struct work *w, struct
 	struct bpf_redir_neigh to = {};
 	int rc = route(skb, w, &f->src, &f->dst);
 
-	/* The overlay's device cuts what it makes of it in two; any other drops it. */
+	/* The overlay interface fragments the encapsulated packet; any other drops it. */
 	if (rc == BPF_FIB_LKUP_RET_FRAG_NEEDED && !w->p.dont_fragment)
 		rc = BPF_FIB_LKUP_RET_SUCCESS;
 	if ((rc != BPF_FIB_LKUP_RET_SUCCESS && rc != BPF_FIB_LKUP_RET_NO_NEIGH) || w->p.ttl <= 1)
@@ -471,7 +471,7 @@ static __always_inline int send_on(struct __sk_buff *skb, struct work *w, struct
 	return redirect(skb, w->fib.ifindex, &to);
 }
 
-/* An answer from a backend elsewhere, back out the way its client came in. */
+/* Sends a remote backend's reply out through the interface that its client arrived on. */
 static __always_inline int send_back(struct __sk_buff *skb, struct work *w, struct flow *f)
 {
 	if (w->p.ttl <= 1)
@@ -545,15 +545,15 @@ static __always_inline int icmp(struct __sk_buff *skb, struct work *w, int leavi
 	return redirect(skb, w->fib.ifindex, 0);
 }
 
-/* The kernel takes a VLAN's tag off before it knows whose the packet is. It comes
- * again by the VLAN's device, if there is one. */
+/* The kernel strips the VLAN tag before it picks the VLAN's interface. The packet arrives
+ * again on that interface, if it exists. */
 static __always_inline int is_tagged(const struct __sk_buff *skb)
 {
 	return skb->vlan_present && (skb->vlan_tci & VLAN_ID);
 }
 
-/* A switch that does not know a machine yet, or any more, passes its frames on to all.
- * If each node served them, clients would get several answers to one packet. */
+/* A switch floods frames for an unknown MAC address to all ports. If every node served them,
+ * clients would get several replies to one packet. */
 static __always_inline int is_strayed(const struct __sk_buff *skb)
 {
 	return skb->pkt_type == PACKET_OTHERHOST;
@@ -600,21 +600,21 @@ static __always_inline int arrive(struct __sk_buff *skb, int from_clients)
 	return NEXT;
 }
 
-/* What clients send, and answers of backends elsewhere. */
+/* Packets from clients, and replies from remote backends. */
 SEC("tc")
 int moot_uplink_in(struct __sk_buff *skb)
 {
 	return arrive(skb, 1);
 }
 
-/* Answers of backends elsewhere. */
+/* Replies from remote backends. */
 SEC("tc")
 int moot_overlay_in(struct __sk_buff *skb)
 {
 	return arrive(skb, 0);
 }
 
-/* Answers of backends here. */
+/* Replies from local backends. */
 SEC("tc")
 int moot_uplink_out(struct __sk_buff *skb)
 {
@@ -643,10 +643,10 @@ static __always_inline int same_mac(const __u8 *a, const __u8 *b)
 	return x[0] == y[0] && x[1] == y[1] && x[2] == y[2];
 }
 
-/* Sends on what arrive would, if that is no more than to translate it and to send
- * it out by the device that it came in by. All else is arrive's: what makes, ends
- * or says anything of a connection, and of each connection one packet a second,
- * which keeps its entries and its neighbours from being forgotten. */
+/* Forwards a packet if arrive would only translate it and send it out through the same
+ * interface. arrive handles everything else: packets that open, close or change a
+ * connection, and one packet per second of each connection, which keeps its entries and
+ * neighbours alive. */
 static __always_inline int turn(struct xdp_md *ctx, int ipv6)
 {
 	void *data = (void *)(long)ctx->data, *end = (void *)(long)ctx->data_end;
@@ -712,7 +712,7 @@ static __always_inline int turn(struct xdp_md *ctx, int ipv6)
 		fib.ipv4_src = f->src.word[3];
 		fib.ipv4_dst = f->dst.word[3];
 	}
-	/* Not for this node but seen by it: what a bridge or a capture lets in. */
+	/* Skip frames for other machines, which a bridge or a packet capture lets in. */
 	if (bpf_fib_lookup(ctx, &fib, sizeof(fib), 0) != BPF_FIB_LKUP_RET_SUCCESS ||
 	    fib.ifindex != ctx->ingress_ifindex || !same_mac(eth->h_dest, fib.smac))
 		return XDP_PASS;
@@ -743,7 +743,7 @@ static __always_inline int turn(struct xdp_md *ctx, int ipv6)
 	return XDP_TX;
 }
 
-/* What arrive would send out as it came in, before the kernel makes a buffer of it. */
+/* The fast path of arrive, before the kernel allocates a socket buffer. */
 SEC("xdp")
 int moot_uplink_xdp(struct xdp_md *ctx)
 {

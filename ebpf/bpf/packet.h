@@ -35,8 +35,8 @@ enum icmp_types {
 
 enum tcp_flags { TCP_FIN = 1, TCP_SYN = 2, TCP_RST = 4, TCP_ACK = 16 };
 
-/* How much lies before the IP header: 0 on devices that carry no frames, such as
- * tunnels, for which the programs are loaded once more. */
+/* The offset of the IP header. It is 0 on interfaces without an Ethernet header, such as
+ * tunnels, for which the programs are loaded a second time. */
 const volatile __u32 link_header = ETH_HLEN;
 
 struct packet {
@@ -196,7 +196,7 @@ static __always_inline int parse(struct __sk_buff *skb, struct packet *p)
 	return parse_ports(skb, p, frag, id);
 }
 
-/* Whether a type of ICMP tells of an error with a packet that it quotes. */
+/* Whether an ICMP type is an error that quotes a packet. */
 static __always_inline int is_error(__u8 ipv6, __u8 type)
 {
 	if (ipv6)
@@ -210,7 +210,7 @@ static __always_inline __u64 change(__be32 from, __be32 to)
 	return (__u64)(__u32)~from + to;
 }
 
-/* The checksum of what had the sum check before all the changes (RFC 1624). */
+/* Updates the checksum check with the accumulated changes (RFC 1624). */
 static __always_inline __u16 sum(__u16 check, __u64 changes)
 {
 	changes += (__u16)~check;
@@ -220,11 +220,11 @@ static __always_inline __u16 sum(__u16 check, __u64 changes)
 	return ~changes;
 }
 
-/* Writes addresses and hops into the packet's IP header. Returns by how much the
- * sum that a transport's checksum takes over the addresses changes. For IPv6 there
- * is no header checksum to make up for the change; whole says to note it in the sum
- * of the whole packet that a device may have computed, which BPF_F_PSEUDO_HDR takes
- * back later. */
+/* Writes the addresses and TTL into the packet's IP header. Returns the
+ * change of the address sum in the transport checksum. IPv6 has no header
+ * checksum that offsets the change. There, whole says to update the sum of
+ * the whole packet that a NIC may have computed, which BPF_F_PSEUDO_HDR
+ * reverts later. */
 static __always_inline __s64 write_header(struct __sk_buff *skb, const struct packet *p,
 					  const struct addr *from_src, const struct addr *from_dst,
 					  const struct addr *src, const struct addr *dst, __u8 ttl, __u64 whole)
@@ -251,7 +251,7 @@ static __always_inline __s64 write_header(struct __sk_buff *skb, const struct pa
 	return (__u32)(diff + (diff >> 32));
 }
 
-/* Makes the packet what the flow says, checksums and all, with so many hops less. */
+/* Rewrites the packet's addresses, ports and checksums, and lowers its TTL by hops. */
 static __always_inline void translate(struct __sk_buff *skb, const struct packet *p, const struct addr *src,
 				      const struct addr *dst, __be16 sport, __be16 dport, __u8 hops)
 {

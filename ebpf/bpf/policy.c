@@ -1,8 +1,8 @@
 //go:build ignore
 // SPDX-License-Identifier: GPL-2.0-only OR Apache-2.0
-/* NetworkPolicies, at the host's end of each pod's pair of devices. Packets have the
- * addresses of pods there, not those of Services: sockets ask for a pod's own address
- * (sock.c), and what comes from outside was translated at the uplink (packet.c). */
+/* NetworkPolicies, at the host end of each pod's veth pair. Packets have pod addresses there,
+ * not Service addresses: sockets connect to the backend directly (sock.c), and external
+ * packets were translated at the uplink (packet.c). */
 #include "packet.h"
 #include "policy.h"
 
@@ -10,7 +10,7 @@
 #define CONN_OTHER (120 * SECOND) /* as the kernel's own tracking has it */
 #define BY_NODE 2 /* in conn_key.by_pod: the node itself began it */
 
-/* Messages that a network cannot do without: errors, and finding one's neighbours. */
+/* ICMP messages that must always pass: errors and neighbour discovery. */
 static __always_inline int is_needed(struct __sk_buff *skb, const struct packet *p)
 {
 	__u8 type;
@@ -40,7 +40,7 @@ static __always_inline int allows(__u32 generation, __u32 rules, const struct ad
 	return bpf_map_lookup_elem(&moot_ports, &at) != 0;
 }
 
-/* Whether the connection is open; if so, its time begins anew. */
+/* Whether the connection is open. If so, its timeout is renewed. */
 static __always_inline int is_open(const struct conn_key *key, __u64 now)
 {
 	__u64 *seen = bpf_map_lookup_elem(&moot_conns, key);
@@ -104,7 +104,7 @@ static __always_inline int judge(struct __sk_buff *skb, int to_pod)
 		if (to_pod ? !skb->ingress_ifindex : is_open(&conn, now))
 			return NEXT;
 	}
-	/* An answer passes as long as what it answers may. */
+	/* A reply passes as long as the rules still allow the request. */
 	conn.by_pod = to_pod;
 	if (!p.syn && is_open(&conn, now) &&
 	    (!rules_back || allows(who.generation, rules_back, &conn.peer, conn.proto, p.key.sport)))

@@ -1,10 +1,10 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR Apache-2.0 */
-/* What the programs of policy.c and the daemon share. The daemon's side of each layout
- * is in ebpf/policy_maps.go; a test compares the two by BTF.
+/* Definitions shared by policy.c and the daemon. The Go side of each layout is in
+ * ebpf/policy_maps.go; a test compares the two.
  *
- * All rules of this node are one generation: a change that touches more than addresses
- * writes everything under the next number, and then that number to moot_generation. So each
- * packet meets the old rules or the new ones, never a mixture. */
+ * All rules of this node form one generation. A change that affects more than addresses writes
+ * everything under the next number, and then writes that number to moot_generation. So each
+ * packet sees the old rules or the new ones, never a mixture. */
 #ifndef MOOT_POLICY_H
 #define MOOT_POLICY_H
 
@@ -17,7 +17,7 @@ struct {
 	__type(value, __u32); /* 0: there are no rules */
 } moot_generation SEC(".maps");
 
-/* A pod of this node, by the host's end of its pair of devices. */
+/* A pod of this node, by the host end of its veth pair. */
 struct pod_key {
 	__u32 generation;
 	__u32 ifindex;
@@ -51,8 +51,8 @@ struct {
 	__type(value, __u32);
 } moot_peers SEC(".maps");
 
-/* What rules let through to or from the peers of a number: everything, or a set of
- * ports. Without an entry nothing. */
+/* What a rule set allows for a peer set: everything, or a set of ports. Without an entry,
+ * nothing passes. */
 #define EVERYTHING 0
 
 struct allowed_key {
@@ -69,7 +69,7 @@ struct {
 	__type(value, __u32); /* number of the set of ports, or EVERYTHING */
 } moot_allowed SEC(".maps");
 
-/* A range of ports is cut into prefixes. */
+/* A range of ports is split into prefixes. */
 struct port_key {
 	__u32 prefixlen; /* bits of what follows: 72 and up */
 	__u32 generation;
@@ -87,8 +87,8 @@ struct {
 	__type(value, __u8);
 } moot_ports SEC(".maps");
 
-/* Connections of pods that have rules, and flows of datagrams, by who began them: answers
- * pass whatever the rules for their own direction say. */
+/* Connections and UDP flows of pods that have rules, by who opened them. Replies pass
+ * regardless of the rules for their own direction. */
 struct conn_key {
 	struct addr pod;
 	struct addr peer;

@@ -20,10 +20,10 @@ const volatile __u64 node_netns = 0;
 /* Addresses of the node, IPv4 and IPv6, that its pods reach; zero: it has none. */
 const volatile struct addr node_addresses[2] = {};
 
-/* Which entries of moot_origins a socket has, for them to go with it: what it is
- * connected to when it is closed tells one at most, and none if it sends without
- * connecting, or its connect failed. A list: the cookie alone leads to the key of
- * the latest entry, and that to the key of the one before. */
+/* The moot_origins entries of each socket, so that they are deleted with it. Its peer at close
+ * time names at most one, and none if it sent without connecting or its connect failed. This
+ * is a linked list: the cookie alone maps to the key of the latest entry, and each key maps to
+ * the one before. */
 struct {
 	__uint(type, BPF_MAP_TYPE_LRU_HASH);
 	__uint(max_entries, PER_GIB(16384));
@@ -41,8 +41,8 @@ static __always_inline int is_zero(const struct addr *a)
 	return !a->word[0] && !a->word[1] && !a->word[3] && (!a->word[2] || is_v4(a));
 }
 
-/* find gives the Service of the address; what is no Service costs two look-ups,
- * or one where no NodePort can be. */
+/* find returns the frontend of the address. Other addresses cost two lookups, or one if they
+ * cannot be a NodePort. */
 static __always_inline struct frontend *find(struct bpf_sock_addr *ctx, struct frontend_key *key)
 {
 	int zero = is_zero(&key->addr), v4 = is_v4(&key->addr);
@@ -68,11 +68,11 @@ static __always_inline struct frontend *find(struct bpf_sock_addr *ctx, struct f
 	return bpf_map_lookup_elem(&moot_services, key);
 }
 
-/* The kernel may give the memory of an entry to another as soon as the entry is
- * replaced, also to the next of the same frontend but one. So what is read holds
- * only if the set is known before, and two look-ups still find it, one before and
- * one after: a number that is written once, with slots that are deleted only after
- * it is replaced. Who finds it in one look-up only may have seen it half written. */
+/* The kernel may reuse an entry's memory as soon as the entry is replaced, even for a later
+ * version of the same frontend. So data is valid only if the set number was known first, and
+ * two lookups still find it, one before and one after the read. A set number is used once, and
+ * its slots are deleted only after it is replaced. A single lookup may see a half-written
+ * entry. */
 static __always_inline struct frontend *again(const struct frontend_key *key, __u32 set)
 {
 	struct frontend *now = bpf_map_lookup_elem(&moot_services, key);
@@ -87,8 +87,8 @@ static __always_inline int still_serves(const struct service *svc, const struct 
 	return bpf_map_lookup_elem(&moot_members, &mk) != 0;
 }
 
-/* A number that says which slot is taken: any for a connection. What one socket
- * sends to one frontend without connecting is one flow: it stays with its slot. */
+/* The number that selects a slot: random for a connection. Datagrams from one unconnected
+ * socket to one frontend are one flow, and keep their slot. */
 static __always_inline __u32 choice(struct bpf_sock_addr *ctx)
 {
 	__u64 h;
@@ -138,7 +138,7 @@ static __always_inline int take(struct bpf_sock_addr *ctx, const struct service 
 	return 1;
 }
 
-/* remember notes the way back, once a socket and backend. */
+/* remember records the reverse translation, once per socket and backend. */
 static __always_inline void remember(struct bpf_sock_addr *ctx, const struct backend *b,
 				     const struct addr *addr, __be16 port, __u8 proto)
 {
@@ -164,9 +164,9 @@ static __always_inline void remember(struct bpf_sock_addr *ctx, const struct bac
 	bpf_map_update_elem(&moot_origins, &key, &value, BPF_ANY);
 }
 
-/* closed gives a port of this node that nothing listens on. Port 0 would do, but then
- * the kernel does not take the socket for connected; and on loopback the socket would
- * keep that as its own address. */
+/* closed returns a port of this node that nothing listens on. Port 0 does not work, because
+ * the kernel would treat the socket as unconnected. Loopback does not work, because the socket
+ * would keep it as its own address. */
 static __always_inline int closed(const struct addr *asked, struct backend *to)
 {
 	const volatile struct addr *own = &node_addresses[is_v4(asked) ? 0 : 1];
@@ -177,10 +177,10 @@ static __always_inline int closed(const struct addr *asked, struct backend *to)
 	return to->addr.word[3] != 0;
 }
 
-/* serve gives 0 for no Service, 1 with to filled in, or what the call returns. Where
- * nobody serves, connect still succeeds for datagrams, as without a Service: they are
- * refused at a closed port of this node, and the client learns it when it reads. The
- * daemon connects such sockets again once somebody serves. */
+/* serve returns 0 if the address is no Service, 1 with to filled in, or a negative errno.
+ * Without backends, a UDP connect still succeeds, as without a Service: the datagrams are
+ * refused at a closed port of this node, and the client learns that when it reads. The daemon
+ * reconnects such sockets once there is a backend. */
 static __always_inline int serve(struct bpf_sock_addr *ctx, const struct addr *addr, struct backend *to, int connects)
 {
 	struct frontend_key key = { .addr = *addr, .port = (__be16)ctx->user_port, .side = SIDE_INSIDE };
@@ -293,8 +293,8 @@ static __always_inline int back6(struct bpf_sock_addr *ctx)
 	return 1;
 }
 
-/* What a socket asked for is asked no more when it is closed. Then the maps hold
- * the open ones, and their memory stays in the caches. */
+/* Deletes a closed socket's entries. The maps then hold only open sockets, and their memory
+ * stays in the CPU caches. */
 static __always_inline int forget(struct bpf_sock *ctx)
 {
 	struct origin_key key = { .cookie = bpf_get_socket_cookie(ctx) }, *next;
