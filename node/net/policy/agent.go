@@ -256,7 +256,7 @@ func (a *Agent) begin(ctx context.Context) error {
 func (a *Agent) reportNotEnforced(policies []*networkingv1.NetworkPolicy, recorder events.EventRecorder) {
 	warning := ""
 	if a.why != "" && len(policies) > 0 {
-		warning = "NetworkPolicies do not hold on this node: " + a.why
+		warning = "NetworkPolicies are not enforced on this node: " + a.why
 	}
 	a.warning.Store(&warning)
 	if warning == "" {
@@ -265,7 +265,7 @@ func (a *Agent) reportNotEnforced(policies []*networkingv1.NetworkPolicy, record
 	reported := map[types.UID]bool{}
 	for _, p := range policies {
 		if !a.reported[p.UID] {
-			recorder.Eventf(p, nil, corev1.EventTypeWarning, "NotEnforced", "Enforce", "does not hold for pods on node %s: %s", a.cfg.NodeName, a.why)
+			recorder.Eventf(p, nil, corev1.EventTypeWarning, "NotEnforced", "Enforce", "not enforced for pods on node %s: %s", a.cfg.NodeName, a.why)
 		}
 		reported[p.UID] = true
 	}
