@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bothWays runs the test in the way that the kernel has, and with sock_diag.
+// bothWays runs the test with the kernel's best method and with sock_diag.
 func bothWays(t *testing.T, f func(t *testing.T, cfg Config)) {
 	for _, no := range []bool{false, true} {
 		t.Run(map[bool]string{false: "chosen", true: "sock_diag"}[no], func(t *testing.T) {
@@ -68,8 +68,8 @@ func deadBackends(t *testing.T, cfg Config) {
 
 func TestOnlyOpeningConnectionsAreEnded(t *testing.T) { bothWays(t, openingConnections) }
 
-// openingConnections ends what waits for a backend that says nothing, and leaves
-// what is open, or asked for the backend itself.
+// openingConnections checks that only sockets that wait for a silent backend are destroyed.
+// Established and direct connections stay.
 func openingConnections(t *testing.T, cfg Config) {
 	b := openNode(t, cfg)
 	silence(t)
@@ -104,8 +104,7 @@ func openingConnections(t *testing.T, cfg Config) {
 	if _, err := datagrams.Write([]byte("x")); err != nil {
 		t.Errorf("UDP to a suspect: %v", err)
 	}
-	// Dead after all, whatever else was asked for at the same time: what was
-	// open all the while ends.
+	// The backend is now dead. That overrides Opening, so the established connection ends too.
 	n, err = b.Disconnect(t.Context(), []Target{
 		{Addr: answering.Addr, Protocol: TCP, Opening: true}, {Addr: answering.Addr, Protocol: TCP},
 		{Addr: answering.Addr, Protocol: TCP, Opening: true},
@@ -121,7 +120,7 @@ func openingConnections(t *testing.T, cfg Config) {
 	}
 }
 
-// silence makes 10.66.0.2 an address that nobody answers at.
+// silence makes 10.66.0.2 an address that never answers.
 func silence(t *testing.T) {
 	t.Helper()
 	link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "silent"}, PeerName: "silentp"}
@@ -218,8 +217,8 @@ func newPodNamespace(name string) error {
 	return unix.Mount("/proc/thread-self/ns/net", path, "", unix.MS_BIND, "")
 }
 
-// podSocket makes a network namespace as a pod has one, and in it a socket to the
-// Service. Loopback there is the pod's own and leads to no NodePort.
+// podSocket creates a pod's network namespace with a socket connected to the Service. The pod's
+// loopback address does not serve NodePorts.
 func podSocket() (int, error) {
 	if err := newPodNamespace("pod"); err != nil {
 		return 0, err

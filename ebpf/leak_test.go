@@ -25,7 +25,7 @@ type object struct {
 	id   uint64
 }
 
-// alive says whether the kernel still has it.
+// alive reports whether the object still exists in the kernel.
 func (o object) alive(t *testing.T) bool {
 	t.Helper()
 	var c interface{ Close() error }
@@ -48,7 +48,7 @@ func (o object) alive(t *testing.T) bool {
 	return true
 }
 
-// opened lists what this process has open.
+// opened lists the objects that this process has open.
 func opened(t *testing.T) map[object]bool {
 	t.Helper()
 	out := map[object]bool{}
@@ -73,7 +73,7 @@ func opened(t *testing.T) map[object]bool {
 	return out
 }
 
-// pinned lists what the directory holds, and what its links hold.
+// pinned lists the objects pinned in the directory, and those that its links refer to.
 func pinned(t *testing.T, dir string) map[object]bool {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
@@ -107,8 +107,8 @@ func pinned(t *testing.T, dir string) map[object]bool {
 	return out
 }
 
-// After Close the kernel has what is pinned and no more of what was opened; after
-// Remove it has nothing, and neither has this process.
+// After Close only the pinned objects are left. After Remove nothing is left, in the kernel or in
+// this process.
 func TestNothingIsLeft(t *testing.T) {
 	for _, noTCX := range []bool{false, true} {
 		t.Run(map[bool]string{false: "tcx", true: "clsact"}[noTCX], func(t *testing.T) {
@@ -157,7 +157,7 @@ func TestNothingIsLeft(t *testing.T) {
 	}
 }
 
-// filters lists the programs that devices hold without a pin.
+// filters lists the programs that are attached to interfaces without a pin.
 func filters(t *testing.T) map[object]bool {
 	t.Helper()
 	out := map[object]bool{}
@@ -206,8 +206,8 @@ func used(t *testing.T, of map[object]bool) map[object]bool {
 	return out
 }
 
-// gone waits until the kernel has none of the objects but those to keep: it frees
-// them a grace period after their last user is gone.
+// gone waits until all objects except those in keep are freed. The kernel does that a grace period
+// after their last use.
 func gone(t *testing.T, when string, all, keep map[object]bool) {
 	t.Helper()
 	deadline := time.Now().Add(20 * time.Second)

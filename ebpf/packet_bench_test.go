@@ -21,15 +21,13 @@ const (
 	benchPackets = 1 << 18 // a round and side
 )
 
-// BenchmarkNodePort has one processor receive packets of 64 bytes as a network
-// card's driver does and counts those that reach the backend behind another
-// device of the node: forwarded without a Service, by the rules that kube-proxy
-// writes for this very Service (testdata, as its proxiers wrote them), and by
-// the programs of this package. The sides take turns; the figures are medians,
-// of the processor's time. What is no side's own is in it: a packet is made, and
-// is dropped by a program as it reaches the other end of a veth pair. How much
-// that is show programs that only send back, by tc and in the driver. Checksums
-// are as good as checked, by the card.
+// BenchmarkNodePort makes one CPU receive 64-byte packets as a NIC driver does, and counts those
+// that reach the backend behind another interface of the node. It compares plain forwarding without
+// a Service, kube-proxy's rules for the same Service (in testdata, as its proxiers wrote them), and
+// this package's programs. The variants take turns; the figures are medians of CPU time. They
+// include a common overhead: creating each packet, and dropping it at the other end of a veth pair.
+// Programs that only send packets back, in tc and in the driver, measure that overhead. Checksums
+// count as verified by the NIC.
 func BenchmarkNodePort(b *testing.B) {
 	for _, flows := range []int{1, 1000, 10000} {
 		b.Run(fmt.Sprintf("flows=%d", flows), func(b *testing.B) {
@@ -52,9 +50,8 @@ func BenchmarkNodePort(b *testing.B) {
 	}
 }
 
-// benchLab is a node, a, that packets come to by eth0 and leave by the same way
-// for a backend elsewhere, or by eth1 for one that is local. They are counted at
-// the other end of either.
+// benchLab is node a, which receives packets on eth0. They leave by eth0 for a remote backend, or
+// by eth1 for a local one, and are counted at the other end.
 type benchLab struct {
 	*lab
 	send   *ebpf.Program
@@ -144,8 +141,7 @@ func (l *benchLab) sendBack() {
 	})
 }
 
-// rate returns how many of so many packets arrive in a second of the processor's
-// time.
+// rate sends the packets and returns how many arrive per second of CPU time.
 func (l *benchLab) rate(packets int) float64 {
 	l.t.Helper()
 	const liveFrames = 1 << 1 // BPF_F_TEST_XDP_LIVE_FRAMES
@@ -197,7 +193,7 @@ func (l *benchLab) arrived() int {
 	return int(n) //nolint:gosec // not so many
 }
 
-// sink counts what comes to the address and drops all.
+// sink counts the packets to the address and drops all packets.
 func (l *benchLab) sink(at netip.AddrPort) *ebpf.Program {
 	addr := at.Addr().As4()
 	port := order(at.Port())
@@ -217,10 +213,9 @@ func (l *benchLab) sink(at netip.AddrPort) *ebpf.Program {
 // benchFrame is 64 bytes on the wire.
 const benchFrame = 60
 
-// sender makes each packet that the kernel hands it one to the target, the next
-// flow's, and gives it to the driver's program, if there is one, or else to the
-// stack. It writes it anew each time: the kernel hands it the same pages again, as
-// changed on the way.
+// sender turns each packet that it gets into the next flow's packet to the target. It passes that
+// to the driver's program, if there is one, or else to the stack. It rewrites the packet every
+// time, because the kernel reuses the modified pages.
 func (l *benchLab) sender(to netip.AddrPort, flows int, driver *ebpf.Program) *ebpf.Program {
 	f := frame{proto: UDP, src: netip.MustParseAddrPort("10.0.0.9:0"), dst: to, ttl: 64, payload: make([]byte, 18)}.bytes()
 	copy(f, []byte{2, 0, 0, 0, 0, 2, 2, 0, 0, 0, 0, 1})

@@ -13,9 +13,9 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// A device that is made anew under its name is served again, whether it gets the
-// number of the one before or another.
-func TestDevicesMadeAnewAreServed(t *testing.T) {
+// An interface that is recreated with the same name is served again, with the same index or
+// another.
+func TestRecreatedInterfacesAreServed(t *testing.T) {
 	for _, attach := range []string{"tcx", "clsact", "xdp"} {
 		t.Run(attach, func(t *testing.T) {
 			l := newLab(t, false)
@@ -51,9 +51,9 @@ func TestDevicesMadeAnewAreServed(t *testing.T) {
 	}
 }
 
-// A driver that refuses the XDP program may have reset the link to try: it is not
-// asked again each time that the devices are looked at.
-func TestRefusingDriversAreNotAskedAgain(t *testing.T) {
+// A driver that rejects the XDP program may have reset the link, so the attempt must not be
+// repeated at every sync.
+func TestFailedXDPIsNotRetried(t *testing.T) {
 	l := newLab(t, false)
 	l.xdp = true
 	// Frames as large as this leave a driver no room for the program.
@@ -90,8 +90,8 @@ func TestRefusingDriversAreNotAskedAgain(t *testing.T) {
 	}
 }
 
-// tunnel joins the client outside and node a by devices whose packets come without
-// frames, as those of a VPN do, and returns the node's addresses there.
+// tunnel connects the external client and node a through interfaces without an Ethernet header,
+// like a VPN. It returns the node's addresses there.
 func (l *lab) tunnel() [2]netip.Addr {
 	l.t.Helper()
 	var ends []*os.File
@@ -130,7 +130,7 @@ func (l *lab) tunnel() [2]netip.Addr {
 }
 
 // Clients that come by a VPN or another tunnel reach Services, too.
-func TestDevicesWithoutFramesAreServed(t *testing.T) {
+func TestInterfacesWithoutEthernetAreServed(t *testing.T) {
 	everywhere(t, func(t *testing.T, l *lab, p *packets) {
 		node := l.tunnel()
 		var overlay []string

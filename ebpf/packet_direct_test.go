@@ -10,9 +10,8 @@ import (
 	"time"
 )
 
-// A neighbour that knows the way to the pods reaches one through a NodePort of
-// its node and then by its own address, from the same port: what is kept of the
-// first connection is not to turn the answers to the second.
+// A neighbour with a route to the pods reaches a pod through a NodePort and then directly, from the
+// same port. The first connection's entries must not translate the replies of the second.
 func TestDirectConnectionsFromTheSamePort(t *testing.T) {
 	l := newLab(t, false)
 	l.in("out", "ip route add 10.42.1.0/24 via "+addrOf["a"][0])

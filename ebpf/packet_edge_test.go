@@ -26,8 +26,8 @@ func TestClientsFromOutsideLearnThePathMTU(t *testing.T) {
 	})
 }
 
-// askBothPods sends a datagram of the size to each pod through a Service and is
-// answered; before is called when the Service is there.
+// askBothPods sends a datagram of the given size to each pod through a Service and expects an
+// answer. It calls before once the Service exists.
 func askBothPods(t *testing.T, l *lab, p *packets, size int, before func(pod string)) {
 	t.Helper()
 	for family, name := range families {
@@ -48,7 +48,7 @@ func askBothPods(t *testing.T, l *lab, p *packets, size int, before func(pod str
 	}
 }
 
-// A packet with a single hop left gets as far as this node, which says so.
+// A packet with a TTL of 1 gets an ICMP error from this node.
 func TestHopsAreCounted(t *testing.T) {
 	everywhere(t, func(t *testing.T, l *lab, p *packets) {
 		for i, pod := range []string{"poda", "podb"} {
@@ -109,8 +109,8 @@ func TestClientsOfOtherRangesAreKeptOut(t *testing.T) {
 	})
 }
 
-// A packet with a VLAN's tag comes by the VLAN's own device, too, which is where it
-// is balanced: by this one its answer would leave without the tag.
+// A packet with a VLAN tag also arrives on the VLAN's interface, and must be balanced there.
+// Otherwise its reply would leave without the tag.
 func TestTaggedPacketsAreLeftToTheirDevice(t *testing.T) {
 	l := newLab(t, false)
 	p := l.open(false, false, nil)
@@ -133,8 +133,7 @@ func TestTaggedPacketsAreLeftToTheirDevice(t *testing.T) {
 	}
 }
 
-// A switch that does not know a machine passes its frames on to all: of the nodes that
-// see one, only that may answer whose it is.
+// A switch floods frames for an unknown MAC address. Only the node with that address may answer.
 func TestFramesForOtherMachinesAreLeftAlone(t *testing.T) {
 	l := newLab(t, false)
 	p := l.open(false, false, nil)
@@ -172,7 +171,7 @@ func awaitFlow(t *testing.T, p *packets, port uint16) {
 	}
 }
 
-// put sends a frame as it is by eth0.
+// put sends a raw frame through eth0.
 func (l *lab) put(ns string, frame []byte) {
 	l.t.Helper()
 	to := &unix.SockaddrLinklayer{Ifindex: l.device(ns, "eth0").Index}
@@ -188,15 +187,15 @@ func (l *lab) put(ns string, frame []byte) {
 	}
 }
 
-// A datagram that its client sends in fragments reaches the backend, also where a
-// fragment is too large for the way there: nobody forbade to cut it again.
+// A fragmented datagram reaches the backend, even if a fragment is too large for the path: it may
+// be fragmented again.
 func TestLargeDatagramsReachBackends(t *testing.T) {
 	everywhere(t, func(t *testing.T, l *lab, p *packets) { askBothPods(t, l, p, 4000, func(string) {}) })
 }
 
-// A device with a qdisc that has no place for both programs is told of, and takes
-// none; the others are served.
-func TestDevicesWithAnotherQdiscAreTold(t *testing.T) {
+// An interface whose qdisc cannot hold both programs is reported and gets neither. The others are
+// served.
+func TestForeignQdiscIsReported(t *testing.T) {
 	l := newLab(t, false)
 	p := l.open(true, false, nil)
 	defer l.close(p)

@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// Connections are forgotten as soon as the programs take no notice of them any
-// more, and not before.
-func TestConnectionsThatAreOverExpire(t *testing.T) {
+// Connections are deleted as soon as the programs ignore them, and not before.
+func TestFinishedConnectionsExpire(t *testing.T) {
 	l := newLab(t, false)
 	p := l.open(false, false, nil)
 	defer l.close(p)

@@ -94,7 +94,7 @@ func newLab(t testing.TB, overlay bool) *lab {
 	return l
 }
 
-// node gives the node forwarding, its pod and the way to the other node's.
+// node sets up forwarding, the node's pod, and the route to the other node's pod.
 func (l *lab) node(ns, number, other, otherNumber string, overlay bool) {
 	l.in(ns, "sysctl -qw net.ipv4.ip_forward=1", "sysctl -qw net.ipv6.conf.all.forwarding=1")
 	l.veth(ns, "pod", "pod"+ns, "eth0")
@@ -188,7 +188,7 @@ func (l *lab) open(noTCX, overlay bool, shared map[string]*ebpf.Map) *packets {
 	return p
 }
 
-// reopen is a daemon that ends and starts again, with the shared maps as pinned.
+// reopen simulates a daemon restart with the pinned shared maps.
 func (l *lab) reopen(p *packets) {
 	l.t.Helper()
 	keep := map[string]*ebpf.Map{}
@@ -207,7 +207,7 @@ func (l *lab) reopen(p *packets) {
 	*p = *l.open(p.noTCX, l.overlay, keep)
 }
 
-// close is the end of the test: nothing of ours may stay in the namespace.
+// close ends the test and checks that nothing is left in the namespace.
 func (l *lab) close(p *packets) {
 	l.t.Helper()
 	p.close()
@@ -224,8 +224,8 @@ func (l *lab) close(p *packets) {
 	}
 }
 
-// noXDP waits until no XDP program is attached: the kernel lets go of a link a
-// moment after its pin.
+// noXDP waits until no XDP program is attached. The kernel releases a link shortly after its pin is
+// removed.
 func (l *lab) noXDP() {
 	l.t.Helper()
 	for start := time.Now(); ; {

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// A client whose way to the node changes is answered by the device that it comes
-// in by now, also over a connection from before: the other may be without a link.
+// If a client's path to the node changes, replies leave by its new interface, even for existing
+// connections. The old interface may be down.
 func TestAnswersFollowTheirClients(t *testing.T) {
 	l := newLab(t, false)
 	p := shopfront(t, l)

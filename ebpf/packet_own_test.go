@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// What the node itself asks from a port that is a frontend's, as the kernel may
-// choose for it where its range of ports is wide, is answered to it.
-func TestAnswersToTheNodeAreNoClients(t *testing.T) {
+// With a wide ephemeral port range, the node may open a connection from a frontend's port. The
+// replies must reach its socket.
+func TestRepliesToTheNodeAreNotBalanced(t *testing.T) {
 	l := newLab(t, false)
 	l.servers("out")
 	p := l.open(false, false, nil)

@@ -22,8 +22,8 @@ const (
 	patience = 20 * time.Second
 )
 
-// servers starts a TCP and a UDP server of each family in the namespace: each
-// tells its name and whom it sees, TCP then echoes.
+// servers starts a TCP and a UDP server per family in the namespace. Each sends its name and the
+// client's address; TCP then echoes.
 func (l *lab) servers(ns string) {
 	for family := range families {
 		at := net.JoinHostPort(addrOf[ns][family], fmt.Sprint(podPort))
@@ -329,7 +329,7 @@ func TestNoBackendRefusesAndSourcesAreKept(t *testing.T) {
 				}
 				_ = u.Close()
 			}
-			// A backend that listens to nothing: its refusal reaches the client.
+			// A backend that does not listen: its rejection reaches the client.
 			for i, pod := range []string{"poda", "podb"} {
 				deaf := onPod(pod, family)
 				deaf.Addr = netip.AddrPortFrom(deaf.Addr.Addr(), 9)

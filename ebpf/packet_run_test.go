@@ -12,7 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// What the programs say of a packet.
+// The verdicts of the tc programs.
 const (
 	verdictNext     = 1<<32 - 1
 	verdictDrop     = 2
@@ -98,8 +98,7 @@ func sum16(parts ...[]byte) uint16 {
 	return uint16(sum)
 }
 
-// read tells addresses, ports and hops of a TCP or UDP packet without options,
-// and what is wrong with its checksums.
+// read parses a TCP or UDP packet without options, and returns an error for a wrong checksum.
 func read(b []byte) (frame, error) {
 	var f frame
 	l4 := 34
@@ -125,14 +124,14 @@ func read(b []byte) (frame, error) {
 	return f, nil
 }
 
-// pass gives the program one frame as if it passed eth0 of node a, and returns
-// its verdict and what became of the frame.
+// pass runs the program on one frame, as if on eth0 of node a. It returns the verdict and the
+// resulting frame.
 func (l *lab) pass(p *packets, program string, in []byte) (verdict uint32, out []byte) {
 	l.t.Helper()
 	return l.passBy(p, l.index("a", "eth0"), program, in)
 }
 
-// passBy does by the device of an index. The frame is addressed to it on the way.
+// passBy is like pass for the interface with this index. It addresses the frame to that interface.
 func (l *lab) passBy(p *packets, device uint32, program string, in []byte) (verdict uint32, out []byte) {
 	l.t.Helper()
 	err := l.do("a", func() (err error) {
@@ -158,7 +157,7 @@ func (l *lab) passBy(p *packets, device uint32, program string, in []byte) (verd
 	return verdict, out
 }
 
-// device looks at one of a machine's.
+// device returns the attributes of a machine's interface.
 func (l *lab) device(ns, name string) (attrs netlink.LinkAttrs) {
 	l.t.Helper()
 	err := l.do(ns, func() error {
@@ -176,8 +175,7 @@ func (l *lab) device(ns, name string) (attrs netlink.LinkAttrs) {
 
 func (l *lab) index(ns, device string) uint32 { return uint32(l.device(ns, device).Index) }
 
-// send gives moot_uplink_in the frame, which must be led on, and returns it as it
-// goes on.
+// send passes the frame to moot_uplink_in, which must forward it, and returns the result.
 func (l *lab) send(p *packets, f frame) frame {
 	l.t.Helper()
 	f.ttl = 64
@@ -189,8 +187,8 @@ func (l *lab) send(p *packets, f frame) frame {
 	return got
 }
 
-// answer gives the backend's answer to what send returned to the program that
-// sees it, and returns it as it goes on.
+// answer passes the backend's reply to a frame from send to the right program, and returns the
+// result.
 func (l *lab) answer(p *packets, to frame, flags uint8, local bool) (verdict uint32, back frame) {
 	l.t.Helper()
 	program := "moot_uplink_in"
@@ -206,7 +204,7 @@ func (l *lab) answer(p *packets, to frame, flags uint8, local bool) (verdict uin
 	return verdict, back
 }
 
-// flows reads the connections that are kept.
+// flows reads the tracked connections.
 func flows(t testing.TB, p *packets) map[flowKey]flow {
 	t.Helper()
 	out := map[flowKey]flow{}

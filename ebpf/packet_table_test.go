@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// shopfront serves on node a what the tables below ask for: by NodePort and by an
-// external address, TCP and UDP, one pod here and one elsewhere.
+// shopfront sets up the frontends for the tests below on node a: NodePort and external address, TCP
+// and UDP, with one local and one remote pod.
 func shopfront(t *testing.T, l *lab) *packets {
 	t.Helper()
 	p := l.open(false, false, nil)
@@ -38,8 +38,8 @@ func shopfront(t *testing.T, l *lab) *packets {
 	return p
 }
 
-// TestPacketsInAndOut gives the programs single packets and compares what comes
-// out, to the byte where it is not theirs.
+// TestPacketsInAndOut passes single packets to the programs and checks the result, including every
+// byte that must not change.
 func TestPacketsInAndOut(t *testing.T) {
 	l := newLab(t, false)
 	p := shopfront(t, l)
@@ -120,7 +120,7 @@ func odd(family int, proto Protocol, port uint16) frame {
 	}
 }
 
-// What is cut short, of another protocol or no packet at all is left alone.
+// Truncated packets, other protocols and garbage are left alone.
 func TestPacketsOfOtherKindsAreLeftAlone(t *testing.T) {
 	l := newLab(t, false)
 	p := shopfront(t, l)
@@ -164,8 +164,8 @@ func TestPacketsOfOtherKindsAreLeftAlone(t *testing.T) {
 	untouched("IPv4 with a short header", short)
 }
 
-// A checksum that was wrong stays wrong, by as much, and one that UDP leaves out
-// stays left out: whoever checks it is to see what the client sent.
+// A wrong checksum stays wrong by the same amount, and a missing UDP checksum stays missing. The
+// receiver must see what the client sent.
 func TestWrongChecksumsStayWrong(t *testing.T) {
 	l := newLab(t, false)
 	p := shopfront(t, l)
@@ -192,7 +192,7 @@ func TestWrongChecksumsStayWrong(t *testing.T) {
 	}
 }
 
-// Fragments follow their first, whose ports they do not have.
+// Later fragments have no ports, and go where the first fragment went.
 func TestFragmentsFollowTheirFirst(t *testing.T) {
 	l := newLab(t, false)
 	p := shopfront(t, l)
@@ -244,7 +244,7 @@ func TestFragmentsFollowTheirFirst(t *testing.T) {
 	}
 }
 
-// No bytes make a program fail, or give a verdict that it has not.
+// No input makes a program fail or return an unknown verdict.
 func TestGarbageIsSurvived(t *testing.T) {
 	l := newLab(t, false)
 	p := shopfront(t, l)
@@ -275,8 +275,8 @@ func TestGarbageIsSurvived(t *testing.T) {
 	}
 }
 
-// An error of a router on the way to a backend is told to the client, about the
-// packet that the client sent.
+// An ICMP error from a router on the path to a backend reaches the client, and quotes the client's
+// packet.
 func TestErrorsOfRoutersReachTheClient(t *testing.T) {
 	l := newLab(t, false)
 	p := shopfront(t, l)
@@ -307,7 +307,7 @@ func TestErrorsOfRoutersReachTheClient(t *testing.T) {
 	if err := errors.Join(errs...); err != nil || verdict != verdictRedirect {
 		t.Errorf("verdict %d, %v: %x", verdict, err, out)
 	}
-	// A ping is nobody's error, and an error about what is not tracked is not ours.
+	// A ping is not an error, and errors about untracked connections are left alone.
 	for _, kind := range []byte{8, 11} {
 		other := append(bytes.Clone(packet), message...)
 		other[34], other[58] = kind, 99

@@ -16,14 +16,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What an XDP program says of a packet.
+// The verdicts of an XDP program.
 const (
 	xdpPass = 2
 	xdpTX   = 3
 )
 
-// likeCards makes eth0 of node a receive as from a network card: whole checksums,
-// and another end that takes what a program sends back.
+// likeCards makes eth0 of node a behave like a NIC: packets have complete checksums, and the peer
+// accepts the packets that a program sends back.
 func (l *lab) likeCards() {
 	l.t.Helper()
 	l.xdp = true
@@ -84,8 +84,7 @@ var (
 	macOfOther = []byte{2, 0, 0, 0, 1, 2}
 )
 
-// wired is the lab with neighbours that are known, and one connection of each
-// kind, which the tc program has made.
+// wired fills the lab's neighbour caches and lets the tc program create a connection.
 func wired(t *testing.T, l *lab, p *packets, family int, proto Protocol) (there, back frame) {
 	t.Helper()
 	for _, ns := range []string{"out", "b"} {
@@ -120,7 +119,7 @@ func xdpLab(t *testing.T) (*lab, *packets) {
 	return l, p
 }
 
-func TestDriversLeadPacketsOnAsTheStackDoes(t *testing.T) {
+func TestXDPForwardsLikeTC(t *testing.T) {
 	l, p := xdpLab(t)
 	for family, name := range families {
 		for _, proto := range []Protocol{TCP, UDP} {
@@ -145,7 +144,7 @@ func TestDriversLeadPacketsOnAsTheStackDoes(t *testing.T) {
 }
 
 // A datagram without a checksum stays without.
-func TestDriversMakeUpNoChecksum(t *testing.T) {
+func TestXDPKeepsAMissingChecksum(t *testing.T) {
 	l, p := xdpLab(t)
 	there, _ := wired(t, l, p, 0, UDP)
 	in := there.wire()
@@ -155,7 +154,7 @@ func TestDriversMakeUpNoChecksum(t *testing.T) {
 	}
 }
 
-func TestDriversLeaveTheRestToTheStack(t *testing.T) {
+func TestXDPLeavesTheRestToTheStack(t *testing.T) {
 	l, p := xdpLab(t)
 	each := func(b []byte, f func([]byte)) []byte { f(b); return b }
 	touch := func(t *testing.T, f func(*flow)) {
@@ -164,7 +163,7 @@ func TestDriversLeaveTheRestToTheStack(t *testing.T) {
 			put(t, p, "moot_flows", key, fl)
 		}
 	}
-	// Each case makes of a packet that would be sent on one that is not.
+	// Each case changes a packet that XDP would forward into one that it must pass to the stack.
 	cases := map[string]func(t *testing.T, f frame) []byte{
 		"a SYN":          func(_ *testing.T, f frame) []byte { f.flags = syn; return f.wire() },
 		"a FIN":          func(_ *testing.T, f frame) []byte { f.flags = fin | ack; return f.wire() },
@@ -217,7 +216,7 @@ func TestDriversLeaveTheRestToTheStack(t *testing.T) {
 }
 
 // Of a connection's packets few reach the stack, and all arrive.
-func TestDriversCarryConnections(t *testing.T) {
+func TestXDPCarriesConnections(t *testing.T) {
 	l, p := xdpLab(t)
 	l.servers("podb")
 	stats, err := ebpf.EnableStats(uint32(unix.BPF_STATS_RUN_TIME))
@@ -253,9 +252,8 @@ func TestDriversCarryConnections(t *testing.T) {
 	}
 }
 
-// Devices whose packets are not what the program takes them for are left alone,
-// and what was attached to one before goes.
-func TestDriversAreChosen(t *testing.T) {
+// Interfaces whose packets the program could misinterpret get no XDP, and lose an attached program.
+func TestXDPSkipsUnsuitableInterfaces(t *testing.T) {
 	l := newLab(t, false)
 	l.xdp = true
 	p := l.open(false, false, nil)

@@ -9,7 +9,7 @@ import (
 )
 
 // sctpArrives sends one SCTP packet by raw sockets, which kernels without SCTP have, too.
-func (g *guarded) sctpArrives(from, to, addr string, sport, dport uint16) bool {
+func (g *policyLab) sctpArrives(from, to, addr string, sport, dport uint16) bool {
 	g.t.Helper()
 	open := func(ns string) (conn *net.IPConn) {
 		err := g.do(ns, func() (err error) {
@@ -38,7 +38,7 @@ func (g *guarded) sctpArrives(from, to, addr string, sport, dport uint16) bool {
 
 // kube-proxy gives the clients of an SCTP NodePort the node's address, and takes their packets there.
 func TestSCTPDoesNotPassAsTheNode(t *testing.T) {
-	g := newGuarded(t)
+	g := newPolicyLab(t)
 	pod, node := addrOf["poda"][0], "10.42.1.1"
 	g.in("a", `nft add table ip t; add chain ip t c { type nat hook postrouting priority 100; }; add rule ip t c oifname pod snat to `+node)
 	g.apply(Policies{Pods: g.has(0, 0)})

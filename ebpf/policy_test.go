@@ -12,19 +12,19 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// guarded is a pod of node a whose policies a test changes.
-type guarded struct {
+// policyLab is a pod of node a whose policies a test changes.
+type policyLab struct {
 	*lab
 	filter *Filter
 	device int
 }
 
-func newGuarded(t *testing.T) *guarded {
+func newPolicyLab(t *testing.T) *policyLab {
 	t.Helper()
 	l := newLab(t, false)
 	p := l.open(false, false, nil)
 	t.Cleanup(func() { l.close(p) })
-	g := &guarded{lab: l}
+	g := &policyLab{lab: l}
 	err := l.do("a", func() (err error) {
 		if g.filter, err = openFilter(p.coll.Maps["moot_addresses"], l.pins); err != nil {
 			return err
@@ -49,7 +49,7 @@ func newGuarded(t *testing.T) *guarded {
 	return g
 }
 
-func (g *guarded) apply(p Policies) {
+func (g *policyLab) apply(p Policies) {
 	g.t.Helper()
 	if err := g.do("a", func() error { return g.filter.Apply(p) }); err != nil {
 		g.t.Fatal(err)
@@ -57,7 +57,7 @@ func (g *guarded) apply(p Policies) {
 }
 
 // has gives the pod rules; 0 is none.
-func (g *guarded) has(ingress, egress uint32) map[int]Pod {
+func (g *policyLab) has(ingress, egress uint32) map[int]Pod {
 	pod := Pod{Ingress: ingress, Egress: egress}
 	for _, addr := range addrOf["poda"] {
 		pod.Addresses = append(pod.Addresses, netip.MustParseAddr(addr))
@@ -65,9 +65,8 @@ func (g *guarded) has(ingress, egress uint32) map[int]Pod {
 	return map[int]Pod{g.device: pod}
 }
 
-// asks says whether there is an answer, within a time that a connection on one machine
-// does not need.
-func (g *guarded) asks(from, network, to string, port int) bool {
+// asks reports whether an answer arrives within a generous timeout.
+func (g *policyLab) asks(from, network, to string, port int) bool {
 	g.t.Helper()
 	err := g.do(from, func() error {
 		c, err := net.DialTimeout(network, net.JoinHostPort(to, fmt.Sprint(port)), time.Second) //nolint:noctx // a test
@@ -87,7 +86,7 @@ func (g *guarded) asks(from, network, to string, port int) bool {
 	return err == nil
 }
 
-// numbers has one for each of the lab's hosts.
+// numbers gives each host a separate peer set.
 func numbers(hosts ...string) map[netip.Prefix]uint32 {
 	out := map[netip.Prefix]uint32{}
 	for i, host := range hosts {
@@ -100,7 +99,7 @@ func numbers(hosts ...string) map[netip.Prefix]uint32 {
 }
 
 func TestPoliciesLetThroughWhatTheySay(t *testing.T) {
-	g := newGuarded(t)
+	g := newPolicyLab(t)
 	peers := numbers("podb", "out")
 	peers[netip.MustParsePrefix("10.42.0.0/16")], peers[netip.MustParsePrefix("fd42::/16")] = 3, 3
 	all := []PortRange{{TCP, podPort, podPort}, {UDP, podPort, podPort}}
@@ -147,10 +146,10 @@ func TestPoliciesLetThroughWhatTheySay(t *testing.T) {
 	}
 }
 
-// A download goes on when its pod gets rules, also when these let nobody in, and ends
-// with rules against who is asked.
+// A download continues when its pod gets rules, even rules that allow no ingress. It ends when the
+// rules deny its server.
 func TestOpenConnectionsMeetNewPolicies(t *testing.T) {
-	g := newGuarded(t)
+	g := newPolicyLab(t)
 	began, asked := g.conn("poda", "podb"), g.conn("podb", "poda")
 	g.apply(Policies{Peers: numbers("podb"), Pods: g.has(1, 0)})
 	if err := began(); err != nil {
@@ -165,9 +164,8 @@ func TestOpenConnectionsMeetNewPolicies(t *testing.T) {
 	}
 }
 
-// conn opens a connection between two pods, and returns what sends some bytes there and
-// back by it.
-func (g *guarded) conn(from, to string) func() error {
+// conn opens a connection between two pods, and returns a function that tests it with an echo.
+func (g *policyLab) conn(from, to string) func() error {
 	g.t.Helper()
 	var conn net.Conn
 	err := g.do(from, func() (err error) {
@@ -192,9 +190,9 @@ func (g *guarded) conn(from, to string) func() error {
 	}
 }
 
-// Whatever changes, a client that is let in before and after is at every moment.
+// A client that is allowed before and after a change is never blocked during it.
 func TestPoliciesChangeWithoutAGap(t *testing.T) {
-	g := newGuarded(t)
+	g := newPolicyLab(t)
 	let := func(i int) Policies {
 		peers := numbers("podb", "out")
 		peers[netip.MustParsePrefix(fmt.Sprintf("10.9.%d.0/24", i%250))] = 3
@@ -246,7 +244,7 @@ func TestPoliciesChangeWithoutAGap(t *testing.T) {
 	}
 }
 
-func TestRangesOfPortsAreCut(t *testing.T) {
+func TestPortRangesAreSplit(t *testing.T) {
 	for _, r := range []PortRange{{TCP, 0, 65535}, {TCP, 80, 80}, {UDP, 1, 65535}, {TCP, 0, 65534}, {SCTP, 1000, 2000}, {TCP, 65535, 65535}, {TCP, 5, 4}} {
 		covered := map[int]int{}
 		keys := portKeysOf(3, 7, r)

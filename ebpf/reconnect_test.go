@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// statsd is a client that connects once and takes no notice of errors.
+// statsd is a client that connects once and ignores errors.
 type statsd struct {
 	t      *testing.T
 	name   string
@@ -47,7 +47,7 @@ func (c *statsd) sockaddr() unix.Sockaddr {
 	return sockaddr(c.to)
 }
 
-// reaches says who gets what the client sends; nobody: "".
+// reaches returns who receives the client's datagrams, or "".
 func (c *statsd) reaches() string {
 	c.t.Helper()
 	for range 3 {
@@ -85,7 +85,7 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	podNamespaces(t)
 	b := openNode(t, cfg)
 	old4, new4, old6, new6 := named(t, "10.42.0.2"), named(t, "10.42.0.3"), named(t, "[fd42::2]"), named(t, "[fd42::3]")
-	lead := func(four, six []Backend) {
+	setBackends := func(four, six []Backend) {
 		t.Helper()
 		set := map[Frontend]Service{}
 		for _, addr := range []string{"10.43.0.50:8125", "0.0.0.0:30125"} {
@@ -108,7 +108,7 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 			t.Errorf("%d sockets were destroyed, %v", n, err)
 		}
 	}
-	lead([]Backend{old4}, []Backend{old6})
+	setBackends([]Backend{old4}, []Backend{old6})
 	four := []*statsd{
 		newStatsd(t, "IPv4", unix.AF_INET, "10.43.0.50:8125"), newStatsd(t, "a mapped address", unix.AF_INET6, "10.43.0.50:8125"),
 		newStatsd(t, "NodePort", unix.AF_INET, "10.0.0.1:30125"), newStatsd(t, "NodePort on loopback", unix.AF_INET, "127.0.0.1:30125"),
@@ -129,12 +129,12 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	check("10.42.0.2", "fd42::2")
 
 	// The new pod is there before the old one goes.
-	lead([]Backend{new4}, []Backend{new6})
+	setBackends([]Backend{new4}, []Backend{new6})
 	disconnect(old4, old6)
 	check("10.42.0.3", "fd42::3")
 
 	// The old one goes first, and its replacement takes a while.
-	lead(nil, nil)
+	setBackends(nil, nil)
 	disconnect(new4, new6)
 	disconnect()
 	check("", "")
@@ -142,12 +142,12 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	four = append(four, newStatsd(t, "while nobody served", unix.AF_INET, "10.43.0.50:8125"), inPod(t, "a pod, while nobody served", "10.42.0.9", "10.43.0.50:8125"))
 	six = append(six, newStatsd(t, "IPv6, while nobody served", unix.AF_INET6, "[fd43::50]:8125"))
 	check("", "")
-	lead([]Backend{old4}, []Backend{old6})
+	setBackends([]Backend{old4}, []Backend{old6})
 	disconnect()
 	check("10.42.0.2", "fd42::2")
 
-	// A daemon that starts while nobody serves leaves them waiting.
-	lead(nil, nil)
+	// A daemon that starts while there is no backend leaves them waiting.
+	setBackends(nil, nil)
 	disconnect(old4, old6)
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
@@ -161,12 +161,12 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 		t.Errorf("%d sockets that wait were destroyed, %v", n, err)
 	}
 	check("", "")
-	lead([]Backend{old4}, []Backend{old6})
+	setBackends([]Backend{old4}, []Backend{old6})
 	disconnect()
 	check("10.42.0.2", "fd42::2")
 
 	// While no daemon ran.
-	lead([]Backend{new4}, []Backend{new6})
+	setBackends([]Backend{new4}, []Backend{new6})
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -180,7 +180,7 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	}
 	check("10.42.0.3", "fd42::3")
 
-	// A Service that is gone leaves sockets without one: they are ended.
+	// The sockets of a deleted Service are destroyed.
 	if err := b.Resync(nil); err != nil {
 		t.Fatal(err)
 	}
@@ -192,8 +192,8 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	}
 }
 
-// inPod returns a client in a network namespace of its own, with this address and a
-// way to the node and the backends.
+// inPod returns a client in a separate network namespace, with this address and routes to the node
+// and the backends.
 func inPod(t *testing.T, name, ip, to string) *statsd {
 	t.Helper()
 	type made struct {

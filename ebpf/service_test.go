@@ -11,7 +11,7 @@ import (
 	"github.com/cilium/ebpf/asm"
 )
 
-// What cannot be served is refused with the reason, and takes nothing else down.
+// An invalid frontend is rejected with the reason, and does not affect the others.
 func TestBadInputsAreRefused(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
@@ -49,7 +49,7 @@ func TestBadInputsAreRefused(t *testing.T) {
 		"no backend":              {good, Service{Backends: make([]Backend, 1)}, "not an address"},
 		"too many backends":       {good, many, "65522 backends, more than 65521"},
 		"no range":                {outside, Service{Sources: make([]netip.Prefix, 1)}, "not a range of addresses"},
-		"ranges inside":           {good, Service{Sources: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}, "from outside only"},
+		"ranges inside":           {good, Service{Sources: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}, "only to outside frontends"},
 		"no time":                 {good, Service{Affinity: -time.Second}, "negative"},
 	} {
 		other := frontend("10.43.0.51:80", TCP)
@@ -89,7 +89,7 @@ func TestBadInputsAreRefused(t *testing.T) {
 
 func second[T any](_ T, err error) error { return err }
 
-func TestLoadErrorsTellWhatTheVerifierSays(t *testing.T) {
+func TestLoadErrorsIncludeTheVerifierLog(t *testing.T) {
 	newPins(t) // root
 	spec, err := loadSock()
 	if err != nil {

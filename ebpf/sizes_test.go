@@ -23,7 +23,7 @@ func TestSizeFactor(t *testing.T) {
 	}
 }
 
-// Each map that the sources size by the memory is one that is multiplied.
+// sizedMaps must list every map that the C sources size per GiB.
 func TestSizedMapsAreThoseOfTheSources(t *testing.T) {
 	var named []string
 	for _, source := range []string{"maps.h", "conntrack.h", "packet.h", "sock.c", "policy.h"} {
@@ -42,8 +42,8 @@ func TestSizedMapsAreThoseOfTheSources(t *testing.T) {
 	}
 }
 
-// A map of another size than this machine's memory asks for is adopted as it is,
-// with what it holds; new ones are sized by the memory.
+// A pinned map is adopted with its size and content, even if this machine's memory suggests another
+// size. New maps are sized by the memory.
 func TestPinnedMapsKeepTheirSize(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
@@ -97,8 +97,8 @@ func TestPinnedMapsKeepTheirSize(t *testing.T) {
 	}
 }
 
-// What is made anew, because a map beside it has another layout, is sized anew.
-func TestMapsMadeAnewAreSizedAnew(t *testing.T) {
+// A map that is recreated because another map's layout changed gets a new size.
+func TestRecreatedMapsAreResized(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
 		return

@@ -9,8 +9,8 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// Maps of another layout are made anew; until they are filled, the programs
-// before serve from theirs.
+// Maps with another layout are recreated. Until they are filled, the old programs serve from the
+// old maps.
 func TestMapsOfAnotherLayoutAreReplacedWithoutAGap(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {

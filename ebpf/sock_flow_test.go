@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestClosedSocketsLeaveNoWayBack: the map holds what open sockets asked for.
-func TestClosedSocketsLeaveNoWayBack(t *testing.T) {
+// moot_origins holds entries only for open sockets.
+func TestClosedSocketsLeaveNoOrigin(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
 		return
@@ -139,8 +139,8 @@ func sockaddr(at netip.AddrPort) unix.Sockaddr {
 	return &unix.SockaddrInet6{Port: int(at.Port()), Addr: at.Addr().As16()}
 }
 
-// A resolver like musl's sends each query from a socket of its own, which it does
-// not connect. However many there were, connections to a dead backend are ended.
+// A resolver like musl's sends each query from a new, unconnected socket. However many there were,
+// connections to a dead backend can still be found and ended.
 func TestResolversDoNotPushOutConnections(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
@@ -188,8 +188,8 @@ func TestResolversDoNotPushOutConnections(t *testing.T) {
 	}
 }
 
-// What a socket sends without connecting goes to one backend, as one flow does
-// with kube-proxy; sockets are spread.
+// Datagrams from one unconnected socket go to one backend, like one flow with kube-proxy. Different
+// sockets are spread over the backends.
 func TestDatagramsOfOneSocketStayTogether(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {

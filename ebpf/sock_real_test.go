@@ -19,9 +19,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inNode runs the calling test once more, in a process of its own in a network
-// namespace, a mount namespace and a cgroup of its own, and there returns the
-// configuration of a balancer. In the first process it returns false.
+// inNode runs the calling test again in a child process with a new network namespace, mount
+// namespace and cgroup. In the child it returns a balancer's configuration; in the parent it
+// returns false.
 func inNode(t *testing.T) (Config, bool) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -245,7 +245,7 @@ func portOf(a unix.Sockaddr) uint16 {
 	return 0
 }
 
-// unconnected sends from a socket that is connected to nobody.
+// unconnected sends from an unconnected socket.
 func unconnected(t *testing.T, addr, network string) {
 	t.Helper()
 	local := net.UDPAddr{IP: net.IPv6unspecified}
@@ -406,8 +406,8 @@ func TestAffinityOfSockets(t *testing.T) {
 	if _, got := connect(t, "tcp", "10.43.0.50:80"); got == first {
 		t.Errorf("led to a backend that is gone")
 	}
-	// Once its time has run out each connect is free: so often the same by chance
-	// would be one in 2^40.
+	// After the affinity expires, each connect is random. The chance of always getting the same
+	// backend is one in 2^40.
 	set(one, two)
 	for _, free := range []bool{true, false} {
 		got := map[string]int{}

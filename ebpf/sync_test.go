@@ -11,7 +11,7 @@ import (
 	"github.com/cilium/ebpf"
 )
 
-// shop is frontends of every kind that is written differently.
+// shop returns one frontend of every kind that is stored differently.
 func shop() map[Frontend]Service {
 	pods := []Backend{
 		{Addr: netip.MustParseAddrPort("10.42.0.2:80"), Local: true}, {Addr: netip.MustParseAddrPort("10.42.0.3:80")},
@@ -36,8 +36,7 @@ func shop() map[Frontend]Service {
 	}
 }
 
-// written is what the maps hold, numbers and all: each write of a frontend takes
-// a new number.
+// written dumps the maps, including the set numbers. Each write of a frontend takes a new number.
 func written(t *testing.T, b *Balancer) string {
 	t.Helper()
 	services := map[frontendKey]frontendValue{}
@@ -98,7 +97,7 @@ func TestUnchangedFrontendsAreNotWritten(t *testing.T) {
 			t.Errorf("after a restart:\n%s\nbefore:\n%s", got, want)
 		}
 	}
-	// Each change is one, also of what was adopted, and only of its frontend.
+	// Each change causes one write, of its frontend only. That also applies to adopted frontends.
 	for f := range shop() {
 		for what, change := range map[string]func(*Service){
 			"a backend":  func(s *Service) { s.Backends = []Backend{{Addr: netip.MustParseAddrPort("10.42.0.9:80")}} },
@@ -139,7 +138,7 @@ func TestUnchangedFrontendsAreNotWritten(t *testing.T) {
 	}
 }
 
-// What a process that ended in the middle left is not taken for whole.
+// Entries from an interrupted write are not adopted as complete.
 func TestHalfWrittenIsWrittenAgain(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
@@ -190,9 +189,8 @@ func TestHalfWrittenIsWrittenAgain(t *testing.T) {
 	}
 }
 
-// When the map has no room for all, the error names who is left out and the
-// others are served.
-func TestNoRoomFailsOnlyWhoHasNone(t *testing.T) {
+// When the map is full, the error names the frontends that did not fit, and the others are served.
+func TestFullMapFailsOnlySomeFrontends(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
 		return

@@ -196,8 +196,8 @@ func TestRewriteTakesItsOwnSnippets(t *testing.T) {
 	}
 }
 
-// FuzzRewrite holds that what comes out parses, means the same when rewritten
-// again, and lost every unsuited plugin.
+// FuzzRewrite checks that the output parses, is stable when rewritten again, and has no forbidden
+// plugin.
 func FuzzRewrite(f *testing.F) {
 	f.Add(DefaultCorefile("cluster.local"), "hosts {\n 192.0.2.7 a.test\n}")
 	f.Add(".:53 {\n template IN A {\n answer \"{{ .Name }} 60 IN A 192.0.2.1\"\n }\n debug\n}", "")

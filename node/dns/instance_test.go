@@ -15,7 +15,7 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// nobody is doubted.
+// nobody rates every address as reachable.
 func nobody(netip.Addr) int { return 0 }
 
 func corefileAnswering(port int, ip string) string {
@@ -105,8 +105,8 @@ func TestInstanceRemembersTheLastGood(t *testing.T) {
 	}
 }
 
-// TestInstanceStopsCleanly stops a CoreDNS that waits for another server's answer:
-// who asked gets it.
+// TestInstanceStopsCleanly stops CoreDNS while it waits for an upstream answer. The client still
+// gets it.
 func TestInstanceStopsCleanly(t *testing.T) {
 	upstream, err := stdnet.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// byThirdOctet takes 10.42.1.0/24 and fd00:1::/64 for a node that is not doubted,
-// those with 2 for a suspect one and those with 3 for a dead one.
+// byThirdOctet rates 10.42.1.0/24 and fd00:1::/64 as reachable, the networks with 2 as suspect, and
+// those with 3 as dead.
 func byThirdOctet(addr netip.Addr) int {
 	n := addr.As16()[3]
 	if addr.Is4() {
@@ -47,7 +47,7 @@ func shown(rrs []mdns.RR) []string {
 	return out
 }
 
-func TestLeastDoubted(t *testing.T) {
+func TestMostReachable(t *testing.T) {
 	const web = "web.shop.svc.cluster.local."
 	pod := func(name string) string { return name + "." + web }
 	srv := func(name string) string { return "_http._tcp." + web + " SRV 0 33 80 " + pod(name) }
@@ -126,7 +126,7 @@ func TestLeastDoubted(t *testing.T) {
 	}
 }
 
-func TestRewriteMakesClusterAnswersWary(t *testing.T) {
+func TestRewriteAddsTheReachabilityFilter(t *testing.T) {
 	for corefile, want := range map[string]string{
 		".:53 {\n kubernetes cluster.local in-addr.arpa {\n ttl 30\n }\n}":                    "wary cluster.local in-addr.arpa",
 		"cluster.local:53 {\n kubernetes\n}":                                                  "wary",
@@ -151,9 +151,9 @@ func TestRewriteMakesClusterAnswersWary(t *testing.T) {
 	}
 }
 
-// TestInstanceIsWary asks a CoreDNS whose other plugins know pods of two nodes,
+// TestInstanceFiltersUnreachablePods asks a CoreDNS whose other plugins know pods of two nodes,
 // through its cache.
-func TestInstanceIsWary(t *testing.T) {
+func TestInstanceFiltersUnreachablePods(t *testing.T) {
 	port, name := int(loopback.Addr(t).Port()), "web.shop.svc.cluster.local."
 	corefile := fmt.Sprintf(`.:%d {
     bind 127.0.0.1

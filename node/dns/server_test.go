@@ -18,8 +18,8 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// A server whose port somebody else has, of TCP or UDP, on its address or on all,
-// says so at each try, and answers once it can.
+// If another program has the port (TCP or UDP, on this address or on all), the server reports that
+// at each attempt, and starts once the port is free.
 func TestServerWaitsForItsPort(t *testing.T) {
 	for what, take := range map[string]func(port string) (io.Closer, error){
 		"TCP":                  func(port string) (io.Closer, error) { return stdnet.Listen("tcp", "127.0.0.1:"+port) }, //nolint:noctx // returns at once

@@ -9,8 +9,8 @@ import (
 	"github.com/containernetworking/cni/libcni"
 )
 
-// TestChooseConflist holds what the container runtime finds, whatever other
-// programs have in the directory that all share.
+// TestChooseConflist checks what the container runtime finds when other programs have files in the
+// shared directory.
 func TestChooseConflist(t *testing.T) {
 	const (
 		ours   = `{"cniVersion":"1.1.0","name":"moot","plugins":[{"type":"moot"}]}`

@@ -69,7 +69,7 @@ func load(t *testing.T, rules string) {
 	run(t, "sh", "-ec", rules)
 }
 
-// TestFirewalls holds that pods reach DNS on their node, and each other, behind each.
+// TestFirewalls checks that pods reach DNS and each other behind each firewall.
 func TestFirewalls(t *testing.T) {
 	for name, rules := range firewalls() {
 		t.Run(name, func(t *testing.T) {
@@ -91,8 +91,8 @@ func TestFirewalls(t *testing.T) {
 	}
 }
 
-// TestFirewallOfAnOwner has a firewall that only its owner may change: what is said
-// of it must name the chain and how to open it, until its owner has done so.
+// If only its owner may change a firewall, the warning must name the chain and the fix until the
+// owner has applied it.
 func TestFirewallOfAnOwner(t *testing.T) {
 	if !isolated(t) {
 		return
@@ -133,7 +133,7 @@ add rule inet firewalld filter_INPUT reject with icmpx admin-prohibited
 	eventually(t, "no warning", func() bool { return len(reported()) == 0 })
 }
 
-// TestFirewallCleanup holds that our rules in chains of others are taken back.
+// TestFirewallCleanup checks that Moot's rules are removed from other programs' chains.
 func TestFirewallCleanup(t *testing.T) {
 	for name, rules := range firewalls() {
 		t.Run(name, func(t *testing.T) {
@@ -178,8 +178,8 @@ func TestFirewallCleanup(t *testing.T) {
 	}
 }
 
-// startPods starts a node with two pods and DNS. works tells whether one of the
-// pods reaches DNS and the other, said what the agent says of the firewall.
+// startPods starts a node with two pods and DNS. works reports whether one pod reaches DNS and the
+// other pod. reported returns the agent's firewall warnings.
 func startPods(t *testing.T) (works func() bool, reported func() []string) {
 	t.Helper()
 	pod := startPod(t, "asks", addr("10.42.0.7"))

@@ -31,7 +31,7 @@ func testPeer(name string, age int, ip string, cidrs ...string) peer {
 	return p
 }
 
-// direct is a terrain where all nodes share a link.
+// direct returns a planner for nodes that all share a link.
 func direct(self string) planner {
 	return planner{self: self, mode: ModeAuto, paths: func(netip.Addr) nodePath { return pathDirect }}
 }
@@ -83,7 +83,7 @@ func TestPlanRoutes(t *testing.T) {
 			t.Fatalf("clashes %v, want %v", plan.conflicts, wantClashes)
 		}
 	}
-	// The younger of two claimants routes to nobody what it thought its own.
+	// In a conflict, the younger node loses the network.
 	plan := direct("n5").plan(peers)
 	if len(plan.own) != 0 || plan.routes[cidr("10.42.1.0/24")].via != addr("10.0.0.2") {
 		t.Fatalf("loser's plan: own %v, routes %v", plan.own, plan.routes)

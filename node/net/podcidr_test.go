@@ -11,7 +11,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-func TestPartOf(t *testing.T) {
+func TestSubnetOf(t *testing.T) {
 	for _, c := range []struct {
 		cluster string
 		n       int
@@ -37,7 +37,7 @@ func TestPartOf(t *testing.T) {
 	}
 }
 
-func TestClaim(t *testing.T) {
+func TestChoosePodCIDRs(t *testing.T) {
 	v4, v6 := cidr("10.42.0.0/22"), cidr("fd42::/48")
 	for name, c := range map[string]struct {
 		number int
@@ -68,10 +68,9 @@ func TestClaim(t *testing.T) {
 	}
 }
 
-// TestClaimsSettle lets nodes join on two sides of a cut, each side seeing only
-// its own, and then meet: they end with one network each, and only those who had
-// the same as an older one have changed.
-func TestClaimsSettle(t *testing.T) {
+// Nodes join on two sides of a partition, which then heals. Each ends with a separate network, and
+// only nodes that conflicted with an older one have changed.
+func TestPodCIDRConflictsAreResolved(t *testing.T) {
 	cluster := []netip.Prefix{cidr("10.42.0.0/21")} // eight parts
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 1))
@@ -132,7 +131,7 @@ func TestClaimsSettle(t *testing.T) {
 	}
 }
 
-func TestStraysOf(t *testing.T) {
+func TestStalePodsOf(t *testing.T) {
 	yes := true
 	pod := func(name, ip string, change func(*corev1.Pod)) corev1.Pod {
 		p := corev1.Pod{

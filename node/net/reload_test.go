@@ -27,8 +27,8 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// isolated runs the test once more in a process of its own, whose every thread
-// is in a network namespace of its own, and tells whether this is that process.
+// isolated runs the test again in a child process with a new network namespace, and reports whether
+// this is the child.
 func isolated(t *testing.T) bool {
 	t.Helper()
 	const inside = "MOOT_TEST_IN_NAMESPACE"
@@ -115,8 +115,8 @@ func startNode(t *testing.T, change func(*Config)) {
 	}
 }
 
-// startPod connects a pod as the plugin does, that says "pod" to all who connect
-// to its port 80. What it returns runs a function there.
+// startPod connects a pod as the plugin does. The pod answers "pod" on port 80. The returned
+// function runs code in its namespace.
 func startPod(t *testing.T, container string, ip netip.Addr) func(func() error) error {
 	t.Helper()
 	outer := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: host.InterfaceName(container, "eth0")}, PeerName: "inner"}
@@ -179,7 +179,7 @@ func startPod(t *testing.T, container string, ip netip.Addr) func(func() error) 
 	}
 }
 
-// pluginThatGave answers for a plugin that gave a pod an address.
+// pluginThatGave is a fake plugin that returns a fixed pod address.
 type pluginThatGave struct{ ip netip.Addr }
 
 func (p pluginThatGave) ExecPlugin(context.Context, string, []byte, []string) ([]byte, error) {
@@ -192,7 +192,7 @@ func (pluginThatGave) Decode(data []byte) (version.PluginInfo, error) {
 	return new(version.PluginDecoder).Decode(data)
 }
 
-// note lets CNI's library note what the container runtime asked for.
+// note makes CNI's library cache the container runtime's request.
 func note(t *testing.T, cacheDir, container string, ip netip.Addr, capabilities map[string]any) {
 	t.Helper()
 	list, err := libcni.ConfListFromBytes([]byte(`{"cniVersion":"1.1.0","name":"moot","plugins":[{"type":"moot"}]}`))
@@ -217,9 +217,8 @@ func answers(target string) bool {
 	return string(text) == "pod"
 }
 
-// TestFirewallReload flushes all rules, as a reload of the host's firewall does,
-// and holds that all of ours come back. The host port's were not there when the
-// agent started either.
+// TestFirewallReload flushes all rules, as a reload of the host's firewall does, and checks that
+// Moot's come back. The host port's rules were missing from the start.
 func TestFirewallReload(t *testing.T) {
 	if !isolated(t) {
 		return
@@ -227,7 +226,7 @@ func TestFirewallReload(t *testing.T) {
 	cache := t.TempDir()
 	pod := addr("10.42.0.7")
 	startPod(t, "web", pod)
-	// As containerd names them; a pod that is gone has left its notes.
+	// The keys are spelled as containerd does. A pod that is gone has left its cache entry.
 	ports := []map[string]any{{"HostPort": 8080, "ContainerPort": 80, "Protocol": "TCP", "HostIP": ""}}
 	note(t, cache, "web", pod, map[string]any{"portMappings": ports})
 	note(t, cache, "gone", addr("10.42.0.8"), map[string]any{"portMappings": ports})

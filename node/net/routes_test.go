@@ -67,7 +67,7 @@ func TestRoutesInKernel(t *testing.T) {
 	if err != nil || len(have) != 1 || have[cidr("10.42.1.0/24")].via != addr("10.0.0.7") {
 		t.Fatalf("routes in the kernel %v, %v, want %v", have, err, want)
 	}
-	// A gateway on no link of ours fails, and does not keep the others from being set.
+	// A route with an unreachable gateway fails, but the others are still set.
 	want[cidr("10.42.5.0/24")], want[cidr("10.42.6.0/24")] = hop{via: addr("172.31.0.1")}, hop{via: addr("10.0.0.6")}
 	if err := syncRoutes(mainTable, routePlan{routes: want}, nil); err == nil {
 		t.Error("an unreachable gateway was accepted")

@@ -316,7 +316,7 @@ func TestSegments(t *testing.T) {
 			if fdb := s.sh("ip netns exec %sn1 bridge fdb show dev %s", s.id, OverlayLink); strings.Contains(fdb, "10.2.0.2 ") || !strings.Contains(fdb, "10.2.0.9 ") {
 				t.Errorf("forwarding entries of n1:\n%s", fdb)
 			}
-			// Somebody takes things away.
+			// Somebody removes entries.
 			s.ip("n1", "neigh flush dev %s", OverlayLink)
 			s.ip("n1", "link set %s mtu 1300", OverlayLink)
 			s.ip("n3", "link del %s", OverlayLink)
@@ -339,9 +339,9 @@ func TestSegments(t *testing.T) {
 	}
 }
 
-// TestOverlayGuard sends a packet into the overlay from a member's address and
+// TestOverlayFilter sends a packet into the overlay from a member's address and
 // from a stranger's.
-func TestOverlayGuard(t *testing.T) {
+func TestOverlayFilter(t *testing.T) {
 	s := newSegments(t, ModeAuto)
 	s.connect()
 	s.ip("n1", "addr add 10.1.0.77/24 dev eth0")
@@ -361,8 +361,8 @@ func TestOverlayGuard(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Packets of one way keep their order, so one stranger's that was let in
-	// would be there before the member's.
+	// Packets on one path keep their order, so an accepted packet of the stranger would arrive
+	// before the member's.
 	for i := range 5 {
 		send("10.1.0.77", "stranger")
 		send("10.1.0.1", fmt.Sprint("member ", i))
@@ -378,7 +378,7 @@ func TestOverlayGuard(t *testing.T) {
 	if rules := s.sh("ip netns exec %sn2 nft list table inet %s", s.id, overlayFilterTable); !strings.Contains(rules, "packets 5 ") {
 		t.Errorf("strangers' packets are not counted:\n%s", rules)
 	}
-	// The guard holds against who removes rules by the next look.
+	// If somebody removes the filter's rules, the next sync restores them.
 	for _, what := range []string{"ruleset", "table inet " + overlayFilterTable} {
 		s.sh("ip netns exec %sn2 nft flush %s", s.id, what)
 		s.connect()
@@ -388,10 +388,9 @@ func TestOverlayGuard(t *testing.T) {
 	}
 }
 
-// TestOverlayTakesWhatIsAnsweredByALink sends a pod a packet through the overlay
-// from an address that is not answered through it, as while the nodes see the way
-// between them differently, on machines that filter sources.
-func TestOverlayTakesWhatIsAnsweredByALink(t *testing.T) {
+// While two nodes disagree on the path between them, a packet may arrive through the overlay
+// although its reply leaves directly. Strict reverse path filters must not drop it.
+func TestOverlayAcceptsAsymmetricPaths(t *testing.T) {
 	s := newSegments(t, ModeAuto)
 	s.sh("ip netns exec %sn2 sysctl -qw net.ipv4.conf.all.rp_filter=1", s.id)
 	s.connect()
@@ -463,9 +462,8 @@ func overlayPacket(mac [6]byte, from, to netip.Addr, text string) []byte {
 	return append([]byte{8, 0, 0, 0, overlayVNI >> 16, overlayVNI >> 8 & 0xff, overlayVNI & 0xff, 0}, frame...)
 }
 
-// TestWayOverTunnel holds that a link which takes only some addresses is not
-// taken for one that takes all.
-func TestWayOverTunnel(t *testing.T) {
+// A foreign tunnel carries only some addresses, so it must not count as a shared link.
+func TestPathOverTunnel(t *testing.T) {
 	inNamespace(t)
 	if w, known := lookUpPath(addr("10.0.0.7")); w != pathDirect || !known {
 		t.Errorf("on the link: %v, %v", w, known)

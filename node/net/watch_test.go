@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// TestWatchRoutes holds that the agent hears of a gateway address that somebody
-// took.
+// TestWatchRoutes checks that the agent notices when the gateway address is removed.
 func TestWatchRoutes(t *testing.T) {
 	if !isolated(t) {
 		return

@@ -41,7 +41,7 @@ func TestBandwidth(t *testing.T) {
 	l.wantClean()
 }
 
-// transfer sends bytes from one namespace to another, and tells how long it took.
+// transfer sends bytes from one namespace to another, and returns how long that took.
 func (l *lab) transfer(from, to, addr string, size int) time.Duration {
 	l.t.Helper()
 	var listener net.Listener

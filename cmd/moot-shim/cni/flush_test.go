@@ -5,10 +5,9 @@ import (
 	"testing"
 )
 
-// TestLoopbackGuardedAfterFlush removes all tables of nftables, as a reload of
-// the host's firewall does: nothing that runs at that moment must be needed to
-// keep a pod with a host port from what listens on the node's 127.0.0.1.
-func TestLoopbackGuardedAfterFlush(t *testing.T) {
+// A reload of the host's firewall removes all nftables tables. Even then, and with no daemon
+// running, a pod with a host port must not reach servers on the node's 127.0.0.1.
+func TestLoopbackProtectedAfterFlush(t *testing.T) {
 	l := newLab(t)
 	pod := l.node + "-pod"
 	config := l.withPorts(PortMapping{HostPort: 8000, ContainerPort: 80, Protocol: "tcp"})
@@ -18,7 +17,7 @@ func TestLoopbackGuardedAfterFlush(t *testing.T) {
 	if !strings.Contains(routed, "1") {
 		t.Fatalf("loopback addresses are not routed, so this shows nothing: %q", routed)
 	}
-	l.wantLoopbackGuarded(pod)
+	l.wantLoopbackProtected(pod)
 	if _, err := l.call("DEL", pod, config); err != nil {
 		t.Error(err)
 	}

@@ -31,7 +31,7 @@ func TestHostPorts(t *testing.T) {
 		l.want("UDP from outside", l.ask(l.outside, udp), outside)
 		l.want("TCP from a pod", l.get(a, tcp), aAddr[i])
 		l.want("UDP from a pod", l.ask(a, udp), aAddr[i])
-		// The pod would answer itself, past the node, were its own address kept.
+		// With its own source address, the pod would answer itself and bypass the node.
 		l.want("TCP from the pod itself", l.get(b, tcp), gateway)
 		l.want("UDP from the pod itself", l.ask(b, udp), gateway)
 		for _, got := range []string{l.get(l.node, tcp), l.ask(l.node, udp)} {
@@ -40,7 +40,7 @@ func TestHostPorts(t *testing.T) {
 			}
 		}
 	}
-	// An address of its own.
+	// A mapping for one host address.
 	l.want("TCP of one address", l.get(l.outside, "http://"+nodeAddr+":8001/"), outsideAddr)
 	l.want("UDP of one address", l.ask(l.outside, "["+nodeAddr6+"]:8001"), outsideAddr6)
 	l.refused(l.outside, "get http://192.0.2.9:8001/")
@@ -48,8 +48,7 @@ func TestHostPorts(t *testing.T) {
 	l.refused(l.outside, "ask-udp [2001:db8::9]:8001")
 	l.refused(l.outside, "ask-udp "+nodeAddr+":8001")
 
-	// Port 53 of the node is the pod's. That of the gateway, where pods ask for
-	// names, is not.
+	// The pod has port 53 of the node, but not of the gateway, where DNS listens.
 	l.want("port 53 of the node", l.ask(l.outside, nodeAddr+":53"), outsideAddr)
 	for i, gateway := range []string{"10.42.7.1", "fd42:7::1"} {
 		l.start(l.node, "serve-udp "+net.JoinHostPort(gateway, "53"))

@@ -15,8 +15,7 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// addKilled runs an ADD and kills it after a while. It tells whether the kill
-// came before the end.
+// addKilled runs an ADD and kills it after a delay. It reports whether the ADD was still running.
 func (l *lab) addKilled(id, config string, after time.Duration) bool {
 	l.t.Helper()
 	self, err := os.Executable()
@@ -40,9 +39,8 @@ func (l *lab) addKilled(id, config string, after time.Duration) bool {
 	return err != nil
 }
 
-// TestKilled kills the plugin at many points of an ADD. Half of the sandboxes
-// are disconnected after, as the runtime does when the plugin fails; of the other
-// half, as when runtime and plugin die together, nobody knows anything.
+// TestKilled kills the plugin at many points of an ADD. Half of the sandboxes then get a DEL, as
+// when the plugin fails. The other half get none, as when the runtime dies with the plugin.
 func TestKilled(t *testing.T) {
 	l := newLab(t)
 	warm := l.node + "-warm"
@@ -60,14 +58,14 @@ func TestKilled(t *testing.T) {
 		if l.addKilled(id, config, whole*time.Duration(i+1)/tries) {
 			killed++
 		}
-		if len(l.held()) > 2 {
+		if len(l.reserved()) > 2 {
 			partly++
 		}
 		if i%2 == 0 {
 			if _, err := l.call("DEL", id, config); err != nil {
 				t.Error(err)
 			}
-			if n := len(l.held()); i == 0 && n != 2 {
+			if n := len(l.reserved()); i == 0 && n != 2 {
 				t.Errorf("%d addresses held after DEL, want 2", n)
 			}
 		}
@@ -76,7 +74,7 @@ func TestKilled(t *testing.T) {
 	if killed == 0 || partly == 0 {
 		t.Error("the plugin was never killed midway")
 	}
-	// One that died between making an address's file and writing its name there.
+	// A plugin that died after creating an address file, but before writing to it.
 	if err := os.WriteFile(filepath.Join(l.dataDir(), "moot", "10.42.7.200"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -90,8 +88,8 @@ func TestKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if held := l.held(); len(held) != 4 {
-		t.Errorf("held after collection: %q, want two addresses of %s and of %s", held, warm, late)
+	if reserved := l.reserved(); len(reserved) != 4 {
+		t.Errorf("held after collection: %q, want two addresses of %s and of %s", reserved, warm, late)
 	}
 	if links := l.sh("ip -n %s -o link show type veth", l.node); strings.Count(links, "\n") != 3 {
 		t.Errorf("interfaces after collection, want the wire, %s and %s:\n%s", host.InterfaceName(warm, "eth0"), host.InterfaceName(late, "eth0"), links)
@@ -104,8 +102,8 @@ func TestKilled(t *testing.T) {
 	l.wantClean()
 }
 
-// TestCheckFinds damages a sandbox in every way that CHECK looks for.
-func TestCheckFinds(t *testing.T) {
+// TestCheckFindsDamage damages a sandbox in every way that CHECK looks for.
+func TestCheckFindsDamage(t *testing.T) {
 	l := newLab(t)
 	pod := l.node + "-pod"
 	defer func() { l.t = t }()

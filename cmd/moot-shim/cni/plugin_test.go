@@ -17,8 +17,8 @@ import (
 	current "github.com/containernetworking/cni/pkg/types/100"
 )
 
-// The binary of the test is the plugin too, and small servers and clients: the
-// tests run them in network namespaces with the commands ip and nft.
+// The test binary also acts as the plugin and as small servers and clients. The tests run these in
+// network namespaces, with the commands ip and nft.
 const envTool = "MOOT_CNI_TEST_TOOL"
 
 func TestMain(m *testing.M) {
@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// tool serves who asked, or asks and prints the answer.
+// tool is a server that returns the client's address, or a client that prints the answer.
 func tool(what string) int {
 	if addr, ok := strings.CutPrefix(what, "serve "); ok {
 		l, err := net.Listen("tcp", addr)
@@ -301,8 +301,8 @@ func (l *lab) dataDir() string {
 	return c.DataDir
 }
 
-// held lists the reserved addresses.
-func (l *lab) held() []string {
+// reserved lists the reserved addresses.
+func (l *lab) reserved() []string {
 	l.t.Helper()
 	var out []string
 	for _, pattern := range []string{"10.*", "fd42:*"} {
@@ -354,7 +354,7 @@ func TestPodTraffic(t *testing.T) {
 	for _, port := range []string{"8000", "8002"} {
 		l.want("host port of 127.0.0.1", l.get(l.node, "http://127.0.0.1:"+port+"/"), "10.42.7.1")
 	}
-	l.wantLoopbackGuarded(b)
+	l.wantLoopbackProtected(b)
 
 	for _, pod := range []string{a, b, b} { // twice: it must not matter
 		if _, err := l.call("DEL", pod, ports); err != nil {
@@ -364,9 +364,9 @@ func TestPodTraffic(t *testing.T) {
 	l.wantClean()
 }
 
-// wantLoopbackGuarded tries to reach what the node serves on 127.0.0.1 from a
-// pod with a host port, which has changed its own network to get there.
-func (l *lab) wantLoopbackGuarded(pod string) {
+// wantLoopbackProtected checks that a pod with a host port cannot reach the node's 127.0.0.1, even
+// after it changes its own network configuration.
+func (l *lab) wantLoopbackProtected(pod string) {
 	l.t.Helper()
 	l.serve(l.node, "127.0.0.1:9000")
 	l.sh("ip -n %s addr del 127.0.0.1/8 dev lo", pod)
@@ -377,11 +377,11 @@ func (l *lab) wantLoopbackGuarded(pod string) {
 	}
 }
 
-// wantClean checks that only the standing rules are left.
+// wantClean checks that only the permanent rules are left.
 func (l *lab) wantClean() {
 	l.t.Helper()
-	if held := l.held(); len(held) != 0 {
-		l.t.Errorf("addresses left: %q", held)
+	if reserved := l.reserved(); len(reserved) != 0 {
+		l.t.Errorf("addresses left: %q", reserved)
 	}
 	rules := l.sh("ip netns exec %s nft list ruleset", l.node)
 	if strings.Contains(rules, "dnat") || strings.Contains(rules, l.node) {
@@ -390,7 +390,7 @@ func (l *lab) wantClean() {
 	if n := strings.Count(rules, "masquerade comment"); n != 2 {
 		l.t.Errorf("%d masquerading rules, want one a family:\n%s", n, rules)
 	}
-	// The kernel takes a deleted namespace apart in its own time.
+	// The kernel destroys a deleted namespace asynchronously.
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	timeout := time.After(20 * time.Second)
@@ -407,8 +407,7 @@ func (l *lab) wantClean() {
 	}
 }
 
-// TestConcurrentAdds adds many at once: all addresses differ, and the standing
-// rules are there once.
+// TestConcurrentAdds checks that all addresses differ and the permanent rules exist once.
 func TestConcurrentAdds(t *testing.T) {
 	l := newLab(t)
 	const pods = 12
@@ -427,19 +426,19 @@ func TestConcurrentAdds(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if got := len(l.held()); got != 2*pods {
+	if got := len(l.reserved()); got != 2*pods {
 		t.Errorf("%d addresses held, want %d", got, 2*pods)
 	}
 	if _, err := l.call("ADD", l.node+"-0", l.config); err == nil {
 		t.Error("a second add of one container went through")
 	}
-	// What a runtime no longer knows is collected; what it knows stays.
+	// GC removes the attachments that the runtime does not list, and keeps the others.
 	keep := l.node + "-3"
 	config := l.with("cni.dev/valid-attachments", []map[string]string{{"containerID": keep, "ifname": "eth0"}})
 	if _, err := l.call("GC", "", config); err != nil {
 		t.Error(err)
 	}
-	if got := len(l.held()); got != 2 {
+	if got := len(l.reserved()); got != 2 {
 		t.Errorf("%d addresses held after collection, want 2", got)
 	}
 	rules := l.sh("ip netns exec %s nft list ruleset", l.node)

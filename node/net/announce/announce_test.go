@@ -15,7 +15,7 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// The Node says what is announced there and by which daemon, as long as there is a pool.
+// While there is a pool, the Node's annotations name it and the announcing daemon.
 func TestNodeSaysWhatIsAnnounced(t *testing.T) {
 	client := fake.NewClientset(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n1", Annotations: map[string]string{"other": "stays"}}})
 	start := func(text, startTime string) (stop func()) {

@@ -41,7 +41,7 @@ func local(s *corev1.Service) *corev1.Service {
 	return s
 }
 
-// node announces a pool, with the daemon that was born at 1.
+// node announces a pool. Its daemon has the start time 1.
 func node(name, pool string) *corev1.Node {
 	return &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Annotations: map[string]string{
 		ReadyAnnotation: "1", loadbalancer.PoolAnnotation: pool,
@@ -98,7 +98,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-// Addresses are spread over the nodes, and one that goes takes only its own along.
+// Addresses are spread over the nodes. When a node leaves, only its addresses move.
 func TestChoicesStay(t *testing.T) {
 	const addresses = "192.0.2.1-192.0.2.200"
 	c := cluster{}

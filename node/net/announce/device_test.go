@@ -10,7 +10,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// full refuses as many groups as it says.
+// full rejects this many attempts to join a group.
 type full int
 
 func (f *full) JoinGroup(netip.Addr) error {

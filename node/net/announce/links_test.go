@@ -90,7 +90,7 @@ func plug(t *testing.T) *neighbour {
 	return n
 }
 
-// entry returns what the neighbour's kernel holds of an address.
+// entry returns the neighbour's cache entry for an address.
 func (n *neighbour) entry(a netip.Addr) (netlink.Neigh, error) {
 	list, err := n.handle.NeighList(n.link.Attrs().Index, 0)
 	if err != nil {
@@ -104,7 +104,7 @@ func (n *neighbour) entry(a netip.Addr) (netlink.Neigh, error) {
 	return netlink.Neigh{}, nil
 }
 
-// await waits until the neighbour holds the address for another machine's, in a state.
+// await waits until the neighbour's cache entry has the given MAC address and state.
 func (n *neighbour) await(t *testing.T, what string, a netip.Addr, at net.HardwareAddr, states int) {
 	t.Helper()
 	var last netlink.Neigh
@@ -131,8 +131,8 @@ func (n *neighbour) ask(t *testing.T, a netip.Addr) {
 	})
 }
 
-// The kernel of another machine finds the addresses, keeps them, learns when they move,
-// and finds them no more when they are gone.
+// Another machine's kernel resolves the addresses, keeps them, learns when they move, and fails to
+// resolve them once they are gone.
 func TestNeighboursFindAddresses(t *testing.T) {
 	const inside = "MOOT_TEST_IN_NAMESPACE"
 	if os.Geteuid() != 0 {

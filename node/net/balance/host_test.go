@@ -20,8 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Uplinks are the devices others reach this machine by: not those of pods, not
-// the overlay, not what has no address.
+// Uplinks exclude the veths of pods, the overlay, and interfaces without an address.
 func TestReadHost(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
@@ -75,8 +74,7 @@ func TestReadHost(t *testing.T) {
 	}
 }
 
-// attached notes which device, by its address on the link, the programs were last
-// attached to.
+// attached records the MAC address of the interface that the programs were last attached to.
 type attached struct {
 	name string
 	to   chan string
@@ -96,9 +94,8 @@ func (a attached) SetDevices(uplinks, _ []string) error {
 	return nil
 }
 
-// A bridge, a VPN or an adapter that is made anew has its name again, and may have
-// its number: the programs went with the one before.
-func TestDevicesMadeAnewAreServed(t *testing.T) {
+// A recreated bridge, VPN or adapter has the same name and maybe the same index, but no programs.
+func TestRecreatedInterfacesAreServed(t *testing.T) {
 	const inside = "MOOT_TEST_IN_NAMESPACE"
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")

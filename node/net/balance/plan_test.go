@@ -36,7 +36,8 @@ func web(edit func(*corev1.ServiceSpec)) *corev1.Service {
 	return s
 }
 
-// pod is an endpoint: "n1", "n2 unready", "n2 draining", "n1 zone=a".
+// slice returns an EndpointSlice with one endpoint per pod: "n1", "n2 unready", "n2 draining", "n1
+// zone=a".
 func slice(protocol corev1.Protocol, pods ...string) *discoveryv1.EndpointSlice {
 	name, port, yes, no := "http", int32(8080), true, false
 	out := &discoveryv1.EndpointSlice{
@@ -69,8 +70,8 @@ func slice(protocol corev1.Protocol, pods ...string) *discoveryv1.EndpointSlice 
 	return out
 }
 
-// text shows frontends, a line each: address, side, backends by their last byte. Those
-// of a cluster address are one if they lead to the same.
+// text prints one line per frontend: address, side, and the last byte of each backend. The two
+// sides of a cluster IP share a line if their backends are the same.
 func text(fronts map[ebpf.Frontend]ebpf.Service) string {
 	var lines []string
 	for f, s := range fronts {
@@ -217,7 +218,7 @@ func TestLoadBalancer(t *testing.T) {
 	if got := text(k.frontends); !strings.Contains(got, "198.51.100.1:80 from inside: 1") {
 		t.Errorf("without ranges\n%s", got)
 	}
-	// Ranges that let in all who ask from this node do not keep them away.
+	// Ranges that include all local clients keep the inside frontend.
 	for ranges, want := range map[string]bool{"10.0.0.0/8": true, "10.42.0.0/16": false, "10.42.0.0/16 10.0.1.1/32": true, "10.42.0.0/24 10.0.1.1/32": false} {
 		p, k := running(t, func(c *Config) { c.Pods = []netip.Prefix{netip.MustParsePrefix("10.42.0.0/16")} })
 		some := svc.DeepCopy()

@@ -24,8 +24,8 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// fakeKernel is a kernel that keeps what it is told. The real one is tried in
-// package ebpf, and with this package by the end-to-end tests.
+// fakeKernel records the calls that it gets. Package ebpf and the end-to-end tests cover the real
+// one.
 type fakeKernel struct {
 	mu          sync.Mutex
 	frontends   map[ebpf.Frontend]ebpf.Service
@@ -83,7 +83,7 @@ func (l *fakeKernel) SetDevices(uplinks, _ []string) error {
 	return nil
 }
 
-// running is a proxier that has been told that there is nothing yet.
+// running returns a proxier that has synced an empty cluster.
 func running(t *testing.T, edit func(*Config)) (*Proxier, *fakeKernel) {
 	t.Helper()
 	cfg := Config{
@@ -110,7 +110,7 @@ func step(t *testing.T, p *Proxier) {
 	}
 }
 
-// What was served before stays until all is known again.
+// The kernel keeps its previous state until both informers have synced.
 func TestStart(t *testing.T) {
 	k := &fakeKernel{frontends: map[ebpf.Frontend]ebpf.Service{{Protocol: ebpf.TCP}: {}}}
 	p, err := newProxier(Config{
@@ -133,7 +133,7 @@ func TestStart(t *testing.T) {
 	}
 }
 
-// Who cannot be led elsewhere at once is so as soon as that works.
+// A failed SetServing is applied as soon as the kernel works again.
 func TestSetServingIsRetried(t *testing.T) {
 	p, k := running(t, func(c *Config) { c.Homes = []Home{{Service: webName(), Serving: true}} })
 	p.OnServiceAdd(web(nil))
@@ -156,7 +156,7 @@ func TestSetServingIsRetried(t *testing.T) {
 	}
 }
 
-// A change touches what it concerns and no more, and a failure is made up for.
+// A change writes only the affected frontends, and a failure is repaired.
 func TestChangesAreSmall(t *testing.T) {
 	p, k := running(t, nil)
 	for i := range 50 {
@@ -286,7 +286,7 @@ func TestLostDatagramSockets(t *testing.T) {
 	}
 }
 
-// The health check port of a Service tells whether this node has a pod of it.
+// A Service's health check port reports whether this node has one of its pods.
 func TestHealthCheckPort(t *testing.T) {
 	p, _ := running(t, nil)
 	svc := web(func(s *corev1.ServiceSpec) {

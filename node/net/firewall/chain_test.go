@@ -2,9 +2,9 @@ package firewall
 
 import "testing"
 
-// TestPlace holds that packets of pods are not logged as dropped, as ufw does just
-// before its policy, and that what the administrator says of pods comes first.
-func TestPlace(t *testing.T) {
+// Moot's rules go before the rules that log drops, which ufw has just before its policy, and after
+// the administrator's rules for pods.
+func TestInsertIndex(t *testing.T) {
 	chains := parseListing(`-P FORWARD DROP
 -N before
 -N after

@@ -40,8 +40,8 @@ func passes(p ebpf.Policies, rules uint32, peer netip.Addr, protocol ebpf.Protoc
 	})
 }
 
-// says is the standard, read word by word: whether the policies let a packet through in
-// one direction.
+// says is a literal implementation of the standard: it reports whether the policies allow a packet
+// in one direction.
 func says(c cluster, subject, peer *pod, at netip.Addr, direction networkingv1.PolicyType, protocol corev1.Protocol, port uint16) bool {
 	isolated := false
 	for _, p := range c.policies {
@@ -121,8 +121,8 @@ func isPort(of networkingv1.NetworkPolicyPort, owner *pod, protocol corev1.Proto
 	return int32(port) == of.Port.IntVal
 }
 
-// TestCompiledPoliciesSayWhatTheStandardSays compares both for random clusters.
-func TestCompiledPoliciesSayWhatTheStandardSays(t *testing.T) {
+// TestCompiledPoliciesMatchTheStandard compares both for random clusters.
+func TestCompiledPoliciesMatchTheStandard(t *testing.T) {
 	n := newNumbers()
 	for seed := range uint64(300) {
 		d := drawer{rand.New(rand.NewPCG(seed, 0))}
@@ -159,7 +159,7 @@ func TestCompiledPoliciesSayWhatTheStandardSays(t *testing.T) {
 	}
 }
 
-// drawer draws clusters in which much is equal.
+// drawer generates random clusters with many equal values.
 type drawer struct{ *rand.Rand }
 
 func (d drawer) some(of ...string) string { return of[d.IntN(len(of))] }
@@ -252,7 +252,7 @@ func (d drawer) ports() []networkingv1.NetworkPolicyPort {
 	return out
 }
 
-// Pods that come and go change only addresses, which costs little; all else is as it was.
+// Pods that come and go change only addresses, which is cheap.
 func TestNumbersStayTheSame(t *testing.T) {
 	d, n := drawer{rand.New(rand.NewPCG(7, 7))}, newNumbers()
 	c := d.cluster(60, 12)
@@ -304,7 +304,7 @@ func BenchmarkCompile(b *testing.B) {
 	b.Logf("%d addresses, %d entries of rules, %d sets of ports", len(out.Peers), len(out.Allowed), len(out.Ports))
 }
 
-// What a node sends to pods elsewhere has the gateway's address, and is let in as the node's.
+// A node's packets to remote pods have the gateway address, and count as the node's.
 func TestBlocksMeanNodesBehindTheirGateways(t *testing.T) {
 	a := netip.MustParseAddr
 	k := &kind{namespace: "shop"}

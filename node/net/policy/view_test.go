@@ -28,7 +28,7 @@ func asks(name, uid, device, ip string) request {
 	return request{pod: host.NewPod{Namespace: "shop", Name: name, UID: uid, Interface: device, Addresses: []netip.Addr{netip.MustParseAddr(ip)}}}
 }
 
-// A device is one pod's, whatever the API still says of addresses.
+// An interface belongs to one pod, even if the API has stale addresses.
 func TestPodsAreFoundAtTheirDevices(t *testing.T) {
 	devices := map[string]int{"veth1": 11, "veth2": 12}
 	v := &view{
@@ -79,8 +79,7 @@ func TestPodsAreFoundAtTheirDevices(t *testing.T) {
 	}
 }
 
-// The daemons' DNS has nodes' addresses: a rule for pods lets them be asked for names, and
-// nothing else.
+// The daemons' DNS uses addresses of nodes. A rule for DNS pods allows only DNS queries to them.
 func TestNameServersAreOnlyAskedForNames(t *testing.T) {
 	names := &kind{
 		namespace: "kube-system", labels: labels.Set{"k8s-app": "kube-dns"}, service: true,

@@ -18,7 +18,7 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-func TestHolderPublishesWhatItReserves(t *testing.T) {
+func TestReserverPublishesItsPorts(t *testing.T) {
 	own := netip.MustParseAddr("127.0.0.1")
 	r, p := reserveAny(t, own, corev1.ProtocolTCP)
 	r.release()

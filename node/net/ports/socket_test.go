@@ -76,7 +76,7 @@ func TestListenersKeepTheirPorts(t *testing.T) {
 	})
 }
 
-func TestReservedPortsAreNobodyElses(t *testing.T) {
+func TestReservedPortsCannotBeBound(t *testing.T) {
 	forEach(t, func(t *testing.T, own netip.Addr, protocol corev1.Protocol) {
 		r, p := reserveAny(t, own, protocol)
 		defer func() { r.release() }()
@@ -146,7 +146,7 @@ func checkNoAnswer(t *testing.T, address string, protocol corev1.Protocol) {
 	}
 }
 
-// A probe finds a server, and keeps none from starting.
+// A probe detects a server, and does not stop one from starting.
 func TestProbe(t *testing.T) {
 	for _, own := range []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("::1")} {
 		port, end, err := listen(t.Context(), corev1.ProtocolTCP, net.JoinHostPort(own.String(), "0"), false)

@@ -7,7 +7,7 @@ import (
 	"k8s.io/kubernetes/pkg/proxy"
 )
 
-// services notes the addresses of the last Service that it was told of.
+// services records the addresses of the last Service that it received.
 type services struct {
 	proxy.Provider
 	last string

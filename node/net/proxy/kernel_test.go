@@ -23,10 +23,9 @@ const (
 	serviceAddr = "10.43.0.50"
 )
 
-// inNamespace runs the calling test once more, in a process of its own in a
-// network namespace of its own, with the node's address and a default route, and
-// returns true there. In the first process it returns false. A locked thread
-// would not do: the iptables proxier has goroutines of its own.
+// inNamespace runs the calling test again in a child process with a new network namespace, the
+// node's address and a default route. It returns true in the child and false in the parent. A
+// locked thread is not enough, because the iptables proxier starts goroutines.
 func inNamespace(t *testing.T) bool {
 	t.Helper()
 	if os.Geteuid() != 0 {

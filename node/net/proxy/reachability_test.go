@@ -13,30 +13,30 @@ import (
 	"k8s.io/kubernetes/pkg/proxy"
 )
 
-// received is a provider that keeps the slices it was told of.
-type received struct {
+// fakeProvider records the slices that it receives.
+type fakeProvider struct {
 	proxy.Provider
 	slices map[string]*discoveryv1.EndpointSlice
 }
 
-func (t *received) OnEndpointSliceAdd(s *discoveryv1.EndpointSlice) {
+func (t *fakeProvider) OnEndpointSliceAdd(s *discoveryv1.EndpointSlice) {
 	if t.slices[s.Name] != nil {
 		panic("added twice")
 	}
 	t.slices[s.Name] = s
 }
 
-func (t *received) OnEndpointSliceUpdate(before, s *discoveryv1.EndpointSlice) {
+func (t *fakeProvider) OnEndpointSliceUpdate(before, s *discoveryv1.EndpointSlice) {
 	if t.slices[s.Name] != before {
 		panic("the slice before is not the one that was passed on")
 	}
 	t.slices[s.Name] = s
 }
 
-func (t *received) OnEndpointSliceDelete(s *discoveryv1.EndpointSlice) { delete(t.slices, s.Name) }
+func (t *fakeProvider) OnEndpointSliceDelete(s *discoveryv1.EndpointSlice) { delete(t.slices, s.Name) }
 
 // ready lists the addresses that may be used.
-func (t *received) ready() string {
+func (t *fakeProvider) ready() string {
 	var out []string
 	for _, name := range slices.Sorted(maps.Keys(t.slices)) {
 		for i := range t.slices[name].Endpoints {
@@ -68,8 +68,8 @@ func sliceOf(name, service string, nodes ...string) *discoveryv1.EndpointSlice {
 	return s
 }
 
-func TestWary(t *testing.T) {
-	to := &received{slices: map[string]*discoveryv1.EndpointSlice{}}
+func TestReachabilityFilter(t *testing.T) {
+	to := &fakeProvider{slices: map[string]*discoveryv1.EndpointSlice{}}
 	var gone []lostEndpoint
 	w := newReachabilityFilter(to, func(l []lostEndpoint) { gone = append(gone, l...) })
 	expect := func(what, want string) {
@@ -107,7 +107,7 @@ func TestWary(t *testing.T) {
 	lost("the dead may be back", "")
 	w.setUnreachable(map[string]Doubt{"n2": Dead, "n3": Suspect})
 	lost("dead again", "10.42.1.2:80 10.42.1.3:80")
-	// Only what is suspect is left of the Service: better than nothing.
+	// The Service has only suspect endpoints left, so they stay.
 	w.OnEndpointSliceUpdate(nil, sliceOf("a", "web", "n2"))
 	w.OnEndpointSliceUpdate(nil, sliceOf("bb", "web", "n3"))
 	expect("suspects alone", "10.42.2.1")

@@ -21,8 +21,8 @@ import (
 // maxServices is how many cluster addresses there are, of 10.96.0.0/12.
 const maxServices = 1 << 19
 
-// api serves what the proxy watches as kube-apiserver does: all objects as
-// events, a mark behind the last, and then what changes.
+// api serves the proxy's watches as kube-apiserver does: all objects as events, a bookmark, and
+// then the changes.
 type api struct {
 	kinds   map[string]*kind // by path
 	version int

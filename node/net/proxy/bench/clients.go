@@ -28,7 +28,7 @@ func listen() error {
 	if err := unix.Bind(fd, &unix.SockaddrInet4{Port: livePort}); err != nil {
 		return err
 	}
-	// What waits to be accepted must not slow the clients down.
+	// A full accept queue must not slow the clients down.
 	if err := os.WriteFile("/proc/sys/net/core/somaxconn", []byte("65535"), 0); err != nil {
 		return err
 	}

@@ -11,16 +11,15 @@ import (
 	"time"
 )
 
-// turns is how often the sides take turns at connecting one by one in a round:
-// what else the machine does then meets all alike.
+// turns is how often the sides alternate in a round, so that other load on the machine affects all
+// alike.
 const turns = 40
 
 // idle is how long the proxy has been left alone before a change. kube-proxy
 // writes at most once a second.
 const idle = 1500 * time.Millisecond
 
-// figures are what was measured of a side with some number of Services, a figure
-// a round.
+// figures are the measurements of one side with one number of Services, one per round.
 type figures struct {
 	side *side
 	from [len(places)]struct {

@@ -125,7 +125,7 @@ func (n *node) start(ctx context.Context) (time.Duration, error) {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return 0, fmt.Errorf("make mounts private: %w", err)
 	}
-	// What the proxy takes for all processes of the machine are those of this node.
+	// Make this node's cgroup the root, so that the proxy affects only its processes.
 	if err := unix.Mount(n.Cgroup, n.CgroupRoot, "", unix.MS_BIND, ""); err != nil {
 		return 0, fmt.Errorf("bind cgroup: %w", err)
 	}

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// client is one of node a's, which every case has for its own.
+// client is an external client of node a. Each test case has a separate one.
 type client struct {
 	*lab
 	p          *packets
@@ -22,12 +22,12 @@ type client struct {
 	answer     func(flags uint8)
 }
 
-// serve makes the frontend lead to the pods, 0 or 1.
+// serve sets the frontend's backends to the given pods, 0 or 1.
 func (c *client) serve(pods ...int) {
 	c.drain(-1, pods...)
 }
 
-// drain does, and lets another pod drain.
+// drain is like serve, with one more pod that is draining.
 func (c *client) drain(pod int, pods ...int) {
 	var s Service
 	for _, i := range pods {
@@ -40,7 +40,7 @@ func (c *client) drain(pod int, pods ...int) {
 	serve(c.t, c.p, c.front, s, c.id, *c.set)
 }
 
-// expect sends a packet and says which pod it is to be led to.
+// expect sends a packet and checks which pod it goes to.
 func (c *client) expect(what string, flags uint8, seq uint32, pod int) {
 	c.t.Helper()
 	c.viaService = c.send(c.p, frame{proto: c.front.Protocol, src: c.from, dst: c.front.Addr, flags: flags, seq: seq})
@@ -49,7 +49,7 @@ func (c *client) expect(what string, flags uint8, seq uint32, pod int) {
 	}
 }
 
-func TestNewConnectionsOnOldOnesPorts(t *testing.T) {
+func TestPortReuse(t *testing.T) {
 	l := newLab(t, false)
 	p := l.open(false, false, nil)
 	defer l.close(p)
@@ -160,7 +160,7 @@ func TestNewConnectionsOnOldOnesPorts(t *testing.T) {
 					if c.viaService.dst == old.dst {
 						return
 					}
-					// What its old backend may still say is no answer any more.
+					// Late packets from the old backend no longer count as replies.
 					if verdict, back := c.lab.answer(p, old, ack, local); verdict != verdictNext || back.src != old.dst {
 						t.Errorf("an answer of the old backend goes on as %s > %s, verdict %d", back.src, back.dst, verdict)
 					}
@@ -170,8 +170,8 @@ func TestNewConnectionsOnOldOnesPorts(t *testing.T) {
 	}
 }
 
-// A packet that another CPU saw later than this one read its clock ends nothing.
-func TestConnectionsSeenLaterThanNowGoOn(t *testing.T) {
+// A timestamp from another CPU that is later than this CPU's clock must not expire a connection.
+func TestFutureTimestampsDoNotExpire(t *testing.T) {
 	l := newLab(t, false)
 	p := l.open(false, false, nil)
 	defer l.close(p)
@@ -189,9 +189,8 @@ func TestConnectionsSeenLaterThanNowGoOn(t *testing.T) {
 	}
 }
 
-// A connection that was quiet for so long that its port is another's takes
-// nothing from that one when it is forgotten.
-func TestForgottenConnectionsLeaveTheirPortsNewOwner(t *testing.T) {
+// Deleting an idle connection must not affect another connection that reuses its port.
+func TestExpiryKeepsAReusedPort(t *testing.T) {
 	l := newLab(t, false)
 	p := l.open(false, false, nil)
 	defer l.close(p)
@@ -271,8 +270,8 @@ func TestAffinityOfPacketsRunsOut(t *testing.T) {
 	}
 }
 
-// A client whose SYN was led to a node that died in this moment is led to another
-// backend when it sends it again, a second later by its own clock.
+// If a client's SYN went to a node that just died, its retransmission a second later goes to
+// another backend.
 func TestClientsOfDeadBackendConnectElsewhere(t *testing.T) {
 	everywhere(t, func(t *testing.T, l *lab, p *packets) {
 		var fronts [len(families)]Frontend
@@ -280,8 +279,8 @@ func TestClientsOfDeadBackendConnectElsewhere(t *testing.T) {
 			fronts[family] = Frontend{netip.AddrPortFrom(netip.MustParseAddr(addrOf["lb"][family]), 80), TCP, Outside}
 			id := uint32(family + 1)
 			serve(t, p, fronts[family], Service{Backends: []Backend{onPod("podb", family)}}, id, id)
-			// The nodes know each other's link addresses: while one is asked for, the
-			// SYN waits in a queue, and a client on the same kernel (6.1) sends no other.
+			// Fill the ARP caches first. During address resolution the SYN waits in a queue, and a
+			// client on the same kernel (6.1) does not retransmit it.
 			conn, _, who, _, err := l.hello(fronts[family].Addr)
 			if err != nil || who != "podb" {
 				t.Fatalf("%s: before: %s, %v", name, who, err)
