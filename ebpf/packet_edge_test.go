@@ -204,7 +204,7 @@ func TestForeignQdiscIsReported(t *testing.T) {
 	}
 	l.in("a", "tc qdisc add dev eth1 ingress")
 	err := l.do("a", func() error { return p.setDevices([]string{"eth1", "eth2", "eth0"}, nil) })
-	if err == nil || !strings.Contains(err.Error(), "moot_uplink_in to eth1: add clsact qdisc: there is an ingress qdisc") || strings.Contains(err.Error(), "eth2") {
+	if err == nil || !strings.Contains(err.Error(), "moot_uplink_in to eth1: add clsact qdisc: another program created an ingress qdisc") || strings.Contains(err.Error(), "eth2") {
 		t.Errorf("with an ingress qdisc: %v", err)
 	}
 	for name, want := range map[string]bool{"eth0": true, "eth1": false, "eth2": true} {
