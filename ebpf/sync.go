@@ -292,7 +292,7 @@ func (b *Balancer) dropLocked(keys []frontendKey) error {
 	var rest garbage
 	known := make([]frontendKey, 0, len(keys))
 	for _, key := range keys {
-		if _, entries := b.entries[key]; entries {
+		if _, ok := b.entries[key]; ok {
 			known = append(known, key)
 		}
 	}
@@ -300,7 +300,7 @@ func (b *Balancer) dropLocked(keys []frontendKey) error {
 		return fmt.Errorf("remove services: %w", err)
 	}
 	for _, key := range known {
-		if e, entries := b.entries[key]; entries { // the key may be listed twice
+		if e, ok := b.entries[key]; ok { // the key may be listed twice
 			rest.add(e, &entry{})
 			delete(b.entries, key)
 		}

@@ -108,13 +108,13 @@ func TestFirewallOfAnOwner(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = commands.Close(); _ = owner.Wait() }()
-	recordEvent := func(lines string) {
+	ownerRuns := func(lines string) {
 		t.Helper()
 		if _, err := io.WriteString(commands, lines); err != nil {
 			t.Fatal(err)
 		}
 	}
-	recordEvent(`add table inet firewalld { flags owner; }
+	ownerRuns(`add table inet firewalld { flags owner; }
 add chain inet firewalld filter_INPUT { type filter hook input priority filter + 10; }
 add rule inet firewalld filter_INPUT iifname lo accept
 add rule inet firewalld filter_INPUT reject with icmpx admin-prohibited
@@ -128,7 +128,7 @@ add rule inet firewalld filter_INPUT reject with icmpx admin-prohibited
 	if works() {
 		t.Error("this firewall blocks nothing, so this shows nothing")
 	}
-	recordEvent("insert rule inet firewalld filter_INPUT ip saddr 10.42.0.0/16 accept\n")
+	ownerRuns("insert rule inet firewalld filter_INPUT ip saddr 10.42.0.0/16 accept\n")
 	eventually(t, "pods after the fix", works)
 	eventually(t, "no warning", func() bool { return len(reported()) == 0 })
 }
