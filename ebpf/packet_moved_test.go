@@ -20,8 +20,8 @@ func TestAnswersFollowTheirClients(t *testing.T) {
 				src: netip.AddrPortFrom(netip.MustParseAddr(addrOf["out"][family]), 40000),
 				dst: netip.AddrPortFrom(netip.MustParseAddr(addrOf["lb"][family]), 80),
 			}
-			viaService := l.send(p, in)
-			l.answer(p, viaService, syn|ack, false)
+			forwarded := l.send(p, in)
+			l.answer(p, forwarded, syn|ack, false)
 			in.flags = ack
 			for _, device := range []uint32{before, now, before} {
 				if verdict, out := l.passBy(p, device, "moot_uplink_in", in.bytes()); verdict != verdictRedirect {
@@ -29,7 +29,7 @@ func TestAnswersFollowTheirClients(t *testing.T) {
 				}
 				n := 0
 				for key, f := range flows(t, p) {
-					if key.Proto != uint8(proto) || key.Src != in.src.Addr().As16() && key.Src != viaService.dst.Addr().As16() {
+					if key.Proto != uint8(proto) || key.Src != in.src.Addr().As16() && key.Src != forwarded.dst.Addr().As16() {
 						continue
 					}
 					if n++; f.Ifindex != device {

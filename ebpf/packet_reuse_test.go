@@ -12,14 +12,14 @@ import (
 // client is an external client of node a. Each test case has a separate one.
 type client struct {
 	*lab
-	p          *packets
-	front      Frontend
-	from       netip.AddrPort
-	pods       [2]Backend
-	id         uint32
-	set        *uint32
-	viaService frame
-	answer     func(flags uint8)
+	p         *packets
+	front     Frontend
+	from      netip.AddrPort
+	pods      [2]Backend
+	id        uint32
+	set       *uint32
+	forwarded frame
+	answer    func(flags uint8)
 }
 
 // serve sets the frontend's backends to the given pods, 0 or 1.
@@ -43,9 +43,9 @@ func (c *client) drain(pod int, pods ...int) {
 // expect sends a packet and checks which pod it goes to.
 func (c *client) expect(what string, flags uint8, seq uint32, pod int) {
 	c.t.Helper()
-	c.viaService = c.send(c.p, frame{proto: c.front.Protocol, src: c.from, dst: c.front.Addr, flags: flags, seq: seq})
-	if c.viaService.dst != c.pods[pod].Addr {
-		c.t.Errorf("%s is led to %s, want %s", what, c.viaService.dst, c.pods[pod].Addr)
+	c.forwarded = c.send(c.p, frame{proto: c.front.Protocol, src: c.from, dst: c.front.Addr, flags: flags, seq: seq})
+	if c.forwarded.dst != c.pods[pod].Addr {
+		c.t.Errorf("%s goes to %s, want %s", what, c.forwarded.dst, c.pods[pod].Addr)
 	}
 }
 
@@ -144,20 +144,20 @@ func TestPortReuse(t *testing.T) {
 					c.pods[1].Addr = netip.AddrPortFrom(c.pods[1].Addr.Addr().Next(), podPort)
 					c.answer = func(flags uint8) {
 						t.Helper()
-						if _, back := c.lab.answer(p, c.viaService, flags, local); back.src != c.front.Addr || back.dst != c.from {
+						if _, back := c.lab.answer(p, c.forwarded, flags, local); back.src != c.front.Addr || back.dst != c.from {
 							t.Fatalf("the answer goes on as %s > %s", back.src, back.dst)
 						}
 					}
 					before := len(flows(t, p))
 					c.serve(0)
 					c.expect("the first", syn, 1, 0)
-					old := c.viaService
+					old := c.forwarded
 					tc.steps(c)
 					c.answer(0)
 					if n := len(flows(t, p)) - before; n != 2 {
 						t.Errorf("%d entries are kept of one connection, want both ways of it", n)
 					}
-					if c.viaService.dst == old.dst {
+					if c.forwarded.dst == old.dst {
 						return
 					}
 					// Late packets from the old backend no longer count as replies.
@@ -184,8 +184,8 @@ func TestFutureTimestampsDoNotExpire(t *testing.T) {
 		put(t, p, "moot_flows", key, f)
 	}
 	serve(t, p, front, Service{Backends: []Backend{onPod("poda", 0)}}, 1, 2)
-	if viaService := l.send(p, frame{proto: TCP, src: from, dst: front.Addr, flags: ack}); viaService.dst != onPod("podb", 0).Addr {
-		t.Errorf("the open connection is led to %s", viaService.dst)
+	if forwarded := l.send(p, frame{proto: TCP, src: from, dst: front.Addr, flags: ack}); forwarded.dst != onPod("podb", 0).Addr {
+		t.Errorf("the open connection goes to %s", forwarded.dst)
 	}
 }
 

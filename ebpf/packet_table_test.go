@@ -283,13 +283,13 @@ func TestErrorsOfRoutersReachTheClient(t *testing.T) {
 	defer l.close(p)
 	in := odd(0, TCP, 50000)
 	in.dst = netip.AddrPortFrom(in.dst.Addr(), 80)
-	viaService := l.send(p, in)
-	viaService.flags, viaService.ttl = in.flags, 1
-	quoted := viaService.bytes()[14 : 14+28]
+	forwarded := l.send(p, in)
+	forwarded.flags, forwarded.ttl = in.flags, 1
+	quoted := forwarded.bytes()[14 : 14+28]
 	router := netip.MustParseAddr("10.0.0.2")
 	message := append([]byte{11, 0, 0, 0, 0, 0, 0, 0}, quoted...)
 	binary.BigEndian.PutUint16(message[2:], ^sum16(message))
-	packet := frame{proto: UDP, src: netip.AddrPortFrom(router, 1), dst: viaService.src, ttl: 64}.bytes()[:34]
+	packet := frame{proto: UDP, src: netip.AddrPortFrom(router, 1), dst: forwarded.src, ttl: 64}.bytes()[:34]
 	packet[23] = unix.IPPROTO_ICMP
 	binary.BigEndian.PutUint16(packet[16:], uint16(20+len(message)))
 	packet[24], packet[25] = 0, 0

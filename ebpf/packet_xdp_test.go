@@ -94,8 +94,8 @@ func wired(t *testing.T, l *lab, p *packets, family int, proto Protocol) (there,
 	front := Frontend{netip.AddrPortFrom(netip.MustParseAddr(addrOf["lb"][family]), uint16(id)), proto, Outside}
 	serve(t, p, front, Service{Backends: []Backend{onPod("podb", family)}}, id, id)
 	there = frame{proto: proto, src: netip.AddrPortFrom(netip.MustParseAddr(addrOf["out"][family]), 40000), dst: front.Addr, flags: syn, payload: []byte("odd")}
-	viaService := l.send(p, there)
-	back = frame{proto: proto, src: viaService.dst, dst: viaService.src, flags: syn | ack, payload: []byte("answer")}
+	forwarded := l.send(p, there)
+	back = frame{proto: proto, src: forwarded.dst, dst: forwarded.src, flags: syn | ack, payload: []byte("answer")}
 	back.ttl, there.ttl = 64, 64
 	l.pass(p, "moot_uplink_in", back.bytes())
 	there.flags, back.flags = ack, ack

@@ -171,11 +171,11 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 		t.Fatal(err)
 	}
 	b = openNode(t, cfg)
-	viaService, err := b.ConnectedUDPBackends()
-	if err != nil || len(viaService) != 2 {
-		t.Fatalf("sockets are led to %v, %v; want two backends", viaService, err)
+	inUse, err := b.ConnectedUDPBackends()
+	if err != nil || len(inUse) != 2 {
+		t.Fatalf("sockets go to %v, %v; want two backends", inUse, err)
 	}
-	if _, err := b.Disconnect(t.Context(), viaService); err != nil {
+	if _, err := b.Disconnect(t.Context(), inUse); err != nil {
 		t.Error(err)
 	}
 	check("10.42.0.3", "fd42::3")

@@ -18,11 +18,11 @@ func BenchmarkPodsOfTwoNodes(b *testing.B) {
 		{"VXLAN", func(b testing.TB) *segments { return newSegments(b, ModeVXLAN) }},
 		{"WireGuard", newEncrypted},
 	}
-	for _, nodePath := range paths {
-		b.Run(nodePath.name, func(b *testing.B) {
-			s := nodePath.make(b)
+	for _, path := range paths {
+		b.Run(path.name, func(b *testing.B) {
+			s := path.make(b)
 			s.listen("p3")
-			if nodePath.name == "WireGuard" {
+			if path.name == "WireGuard" {
 				s.settle(encrypted)
 			} else {
 				s.connect()
