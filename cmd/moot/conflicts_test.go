@@ -16,8 +16,8 @@ func TestPrintConflicts(t *testing.T) {
 		want []string // what each line begins with
 	}{
 		"none":          {nil, false, []string{"no conflicts"}},
-		"only observed": {[]node.Conflict{status, status}, false, []string{"no conflicts", "and 2 of what"}},
-		"left out":      {[]node.Conflict{status, word}, false, []string{"WRITTEN", "0001-01-01", "and 1 of what"}},
+		"only observed": {[]node.Conflict{status, status}, false, []string{"no conflicts", "and 2 that controllers"}},
+		"left out":      {[]node.Conflict{status, word}, false, []string{"WRITTEN", "0001-01-01", "and 1 that controllers"}},
 		"all":           {[]node.Conflict{status, word}, true, []string{"WRITTEN", "0001-01-01", "0001-01-01"}},
 	} {
 		var out strings.Builder
