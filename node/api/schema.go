@@ -25,21 +25,20 @@ import (
 	"k8s.io/kube-openapi/pkg/common"
 	"k8s.io/kube-openapi/pkg/handler3"
 	"k8s.io/kubernetes/pkg/api/legacyscheme"
+	"k8s.io/utils/lru"
 )
 
 const (
 	schemaV2 = "/openapi/v2"
 	schemaV3 = "/openapi/v3"
-	// schemaIdle is how long a schema stays in memory after its last use: a
-	// client that wants one mostly wants it more than once.
-	schemaIdle = time.Minute
+	// maxDocuments bounds the recorded responses; the least recently used one is dropped.
+	// There are about 30 documents in two encodings, of 400 KB at most.
+	maxDocuments = 64
 )
 
-// schemas serves the OpenAPI documents of the built-in resources. Upstream
-// builds all of them at the start and keeps them for ever, in both versions,
-// which is more than half of an idle API server's memory; few clients ever
-// ask. Here they are built when asked for and dropped when idle; what stays is
-// the list of the documents with their hashes.
+// schemas serves the OpenAPI documents of the built-in resources. Upstream builds all
+// of them at startup and keeps them parsed, which takes more than half of an idle API
+// server's memory. Here a document is built on its first request and kept compressed.
 type schemas struct {
 	container *restful.Container
 	v2        *common.Config
@@ -49,30 +48,30 @@ type schemas struct {
 	indexTag  string
 	indexTime time.Time
 
-	mu   sync.Mutex // also: one document is built at a time
-	docs map[string]*schemaDoc
+	building  sync.Mutex // one build at a time, because each needs tens of megabytes
+	documents *lru.Cache // *document by documentKey
 }
 
-type schemaDoc struct {
-	handler http.Handler
-	expire  *time.Timer
-}
+// documentKey has the parts of a request that the response depends on.
+type documentKey struct{ path, hash, accept string }
 
-// installSchemas registers the documents of server, whose own must be off.
-func installSchemas(server *genericapiserver.GenericAPIServer, v2 *common.Config, v3 *common.OpenAPIV3Config) (*schemas, error) {
-	s := &schemas{container: server.Handler.GoRestfulContainer, v2: v2, v3: v3, docs: map[string]*schemaDoc{}}
+func newSchemas() *schemas { return &schemas{documents: lru.New(maxDocuments)} }
+
+// install registers the documents of server, which must not serve its own.
+func (s *schemas) install(server *genericapiserver.GenericAPIServer, v2 *common.Config, v3 *common.OpenAPIV3Config) error {
+	s.container, s.v2, s.v3 = server.Handler.GoRestfulContainer, v2, v3
 	if err := s.buildIndex(); err != nil {
-		return nil, err
+		return err
 	}
 	m := server.Handler.NonGoRestfulMux
-	m.Handle(schemaV2, http.HandlerFunc(s.serve))
+	m.Handle(schemaV2, http.HandlerFunc(serveEmptyV2))
 	m.Handle(schemaV3, http.HandlerFunc(s.serveIndex))
-	m.HandlePrefix(schemaV3+"/", http.HandlerFunc(s.serve))
-	return s, nil
+	m.HandlePrefix(schemaV3+"/", http.HandlerFunc(s.serveV3))
+	return nil
 }
 
-// forget drops the types that documents are built from, once all servers of
-// the chain are prepared; from then on they are made again for each document.
+// forget drops the type definitions once all servers of the chain are prepared. Each
+// build of a document then creates its own.
 func (s *schemas) forget() { s.v3.Definitions = nil }
 
 // buildIndex builds each version 3 document once, for its hash.
@@ -105,47 +104,43 @@ func (s *schemas) serveIndex(w http.ResponseWriter, r *http.Request) {
 	http.ServeContent(w, r, schemaV3, s.indexTime, bytes.NewReader(s.index))
 }
 
-func (s *schemas) serve(w http.ResponseWriter, r *http.Request) {
-	handler := s.doc(r.URL.Path)
-	if handler == nil {
-		http.NotFound(w, r)
-		return
-	}
-	handler.ServeHTTP(w, r)
-}
-
-// doc returns the handler of the document at path, nil if there is none.
-func (s *schemas) doc(path string) http.Handler {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if doc := s.docs[path]; doc != nil {
-		doc.expire.Reset(schemaIdle)
-		return doc.handler
-	}
-	handler := s.build(path)
-	if handler == nil {
-		return nil
-	}
-	s.docs[path] = &schemaDoc{handler: handler, expire: time.AfterFunc(schemaIdle, func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.docs, path)
-	})}
-	return handler
-}
-
-func (s *schemas) build(path string) http.Handler {
-	if path == schemaV2 {
-		m := mux.NewPathRecorderMux("schema")
-		routes.OpenAPI{Config: s.v2}.InstallV2(s.container, m)
-		return m
-	}
+func (s *schemas) serveV3(w http.ResponseWriter, r *http.Request) {
 	for _, service := range s.container.RegisteredWebServices() {
-		if strings.TrimPrefix(path, schemaV3) == service.RootPath() {
-			return s.buildV3(service)
+		if strings.TrimPrefix(r.URL.Path, schemaV3) == service.RootPath() {
+			s.documentV3(service, r).ServeHTTP(w, r)
+			return
 		}
 	}
-	return nil
+	http.NotFound(w, r)
+}
+
+func (s *schemas) documentV3(service *restful.WebService, r *http.Request) *document {
+	key := documentKey{path: r.URL.Path, hash: r.URL.Query().Get("hash"), accept: r.Header.Get("Accept")}
+	if doc := s.recorded(key); doc != nil {
+		return doc
+	}
+	s.building.Lock()
+	defer s.building.Unlock()
+	doc := s.recorded(key) // another request may have built it meanwhile
+	if doc == nil {
+		doc = record(s.buildV3(service), r)
+		s.remember(key, doc)
+	}
+	return doc
+}
+
+// recorded returns nil if there is no response for key.
+func (s *schemas) recorded(key documentKey) *document {
+	value, _ := s.documents.Get(key)
+	doc, _ := value.(*document)
+	return doc
+}
+
+// remember keeps a response, unless it is an error or a redirect.
+func (s *schemas) remember(key documentKey, doc *document) {
+	if doc.status == http.StatusOK {
+		s.documents.Add(key, doc)
+	}
 }
 
 // buildV3 builds the document of one group and version, alone.

@@ -166,9 +166,10 @@ func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas
 	if s.cfg.Revision != nil {
 		resources.install(head)
 	}
+	schemas := newSchemas()
 	around := head.BuildHandlerChainFunc
 	head.BuildHandlerChainFunc = func(h http.Handler, c *genericapiserver.Config) http.Handler {
-		return around(usage.List(h), c)
+		return around(schemas.filterV2(usage.List(h)), c)
 	}
 	if !decidesAnonymous(s.opts.Authentication) {
 		openProbes(head)
@@ -219,8 +220,7 @@ func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas
 	}); err != nil {
 		return nil, nil, err
 	}
-	schemas, err := installSchemas(kube, generic.OpenAPIConfig, generic.OpenAPIV3Config)
-	if err != nil {
+	if err := schemas.install(kube, generic.OpenAPIConfig, generic.OpenAPIV3Config); err != nil {
 		return nil, nil, err
 	}
 	server.GenericAPIServer.ShutdownTimeout = stopWithin
