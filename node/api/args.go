@@ -209,6 +209,7 @@ func (c *Config) defaultFlags() map[string]string {
 		"kubelet-preferred-address-types":        "InternalIP,ExternalIP,Hostname",
 		"default-not-ready-toleration-seconds":   fmt.Sprint(int64(max(c.Toleration, leastNotReady).Seconds())),
 		"default-unreachable-toleration-seconds": fmt.Sprint(int64(c.Toleration.Seconds())),
+		"watch-cache-sizes":                      uncachedResources,
 		"profiling":                              "false",
 		"etcd-db-metric-poll-interval":           "0s",
 	}

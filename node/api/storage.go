@@ -36,7 +36,7 @@ func changeStorage(config *app.Config, n *identities) {
 	change := func(server *genericapiserver.Config, changes ...func(*generic.RESTOptions)) {
 		server.RESTOptionsGetter = storageOptions{server.RESTOptionsGetter, changes}
 	}
-	change(config.KubeAPIs.ControlPlane.Generic, n.decorate, packLarge)
+	change(config.KubeAPIs.ControlPlane.Generic, improveUncached, n.decorate, packLarge)
 	change(&config.ApiExtensions.GenericConfig.Config, storeKindsAsV1, packLarge)
 	change(&config.Aggregator.GenericConfig.Config, n.decorate, packLarge)
 }
