@@ -54,7 +54,7 @@ func Failed(findings []Finding) error {
 // Check looks at the host as it is now. It changes nothing, and needs root
 // for an answer on everything.
 func Check(cfg Config) []Finding {
-	return append(checkHost(cfg), checkFirewall(cfg), checkEBPF())
+	return append(checkHost(cfg), checkDiskSpeed(cfg), checkFirewall(cfg), checkEBPF())
 }
 
 // checkHost is what a node cannot do without. It takes milliseconds, where
@@ -62,7 +62,7 @@ func Check(cfg Config) []Finding {
 func checkHost(cfg Config) []Finding {
 	checks := []func(Config) Finding{
 		checkRoot, checkKernel, checkCgroups, checkRuntime, checkNft, checkOverlay, checkEncryption, checkEncryptionPort,
-		checkSwap, checkDataDir, checkMemberPort, checkAPIPort, checkKubeletPort, checkClock, checkRegistries, checkPool,
+		checkMemory, checkSwap, checkDataDir, checkMemberPort, checkAPIPort, checkKubeletPort, checkClock, checkRegistries, checkPool,
 	}
 	findings := make([]Finding, 0, len(checks))
 	for _, check := range checks {
