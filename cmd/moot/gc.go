@@ -7,69 +7,90 @@ import (
 	"runtime/metrics"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/mootkube/moot/node"
 )
 
-// How much of what the live heap holds may be garbage before it is collected, in
-// percent. An idle node is to be small, a busy one to spend its processors on
-// other things: between the two lies a tenth of its processor time.
-const (
-	gcIdle = 50
-	gcBusy = 200
-)
+// activity is how much the daemon allocates. An idle daemon should be small, and a busy
+// one should not spend its CPU time on garbage collection.
+type activity int
 
 const (
-	gcLook = time.Second
-	gcMany = 2  // collections from one look to the next that a busy node has
-	gcRest = 10 // looks with fewer together than that make it an idle one
+	activityNormal activity = iota
+	activityIdle
+	activityBusy
 )
 
-// gcPace decides how much garbage there may be, look by look. Its zero value is
-// an idle node's.
-type gcPace struct {
-	busy    bool
-	looks   int    // since the last that began a new count
-	counted uint64 // collections in them
+// GOGC for each activity.
+const (
+	gcIdle   = 15
+	gcNormal = 50
+	gcBusy   = 200
+)
+
+const (
+	gcSampleEvery = time.Second
+	gcQuietAfter  = 10       // samples without much work before the activity goes down
+	gcBusyCycles  = 2        // collections in one sample that make the daemon busy
+	gcActiveBytes = 32 << 20 // allocated in gcQuietAfter samples: more than an idle daemon does
+)
+
+// gcPacer derives the activity from samples of the runtime's counters.
+type gcPacer struct {
+	activity activity
+	// Sums since the last reset.
+	samples           int
+	cycles, allocated uint64
 }
 
-// next takes the number of collections since the last look.
-func (p *gcPace) next(collections uint64) {
-	p.looks++
-	p.counted += collections
+// sample takes the collections and the allocated bytes since the previous sample.
+func (p *gcPacer) sample(cycles, allocated uint64) {
+	p.samples++
+	p.cycles += cycles
+	p.allocated += allocated
 	switch {
-	case collections >= gcMany:
-		*p = gcPace{busy: true}
-	case p.looks == gcRest:
-		*p = gcPace{busy: p.busy && p.counted >= gcMany}
+	case p.activity == activityIdle && p.allocated >= gcActiveBytes:
+		*p = gcPacer{activity: activityNormal}
+	case p.activity != activityIdle && cycles >= gcBusyCycles:
+		*p = gcPacer{activity: activityBusy}
+	case p.samples < gcQuietAfter:
+	case p.allocated < gcActiveBytes:
+		*p = gcPacer{activity: activityIdle}
+	case p.activity == activityBusy && p.cycles >= gcBusyCycles:
+		*p = gcPacer{activity: activityBusy}
+	default:
+		*p = gcPacer{activity: activityNormal}
 	}
 }
 
-// percent is what the collector is set to when live bytes are in use on a machine
-// with so much memory: a busy node's garbage takes an eighth of it more at most.
-func (p *gcPace) percent(live, memory uint64) int {
-	if !p.busy {
+// percent returns GOGC for a live heap on a machine with the given memory, both in
+// bytes. Being busy may take another eighth of the memory at most.
+func (p *gcPacer) percent(live, memory uint64) int {
+	switch p.activity {
+	case activityIdle:
 		return gcIdle
+	case activityBusy:
+		return min(gcBusy, gcNormal+int(memory/8*100/max(live, 1)))
+	default:
+		return gcNormal
 	}
-	return min(gcBusy, gcIdle+int(memory/8*100/max(live, 1)))
 }
 
-// paceGC sets the collector until ctx ends, unless the environment does.
+// paceGC adapts GOGC to the activity until ctx ends, unless the environment sets it.
 func paceGC(ctx context.Context) {
 	if os.Getenv("GOGC") != "" {
 		return
 	}
-	var machine unix.Sysinfo_t
-	if err := unix.Sysinfo(&machine); err != nil {
-		machine = unix.Sysinfo_t{} // then it is as small as can be
+	memory := node.MemoryBytes()
+	samples := []metrics.Sample{{Name: "/gc/cycles/automatic:gc-cycles"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}}
+	read := func() (cycles, allocated, live uint64) {
+		metrics.Read(samples)
+		return samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
 	}
-	memory := uint64(machine.Totalram) * uint64(machine.Unit) //nolint:unconvert // not 64 bits on every machine
-	debug.SetGCPercent(gcIdle)
-	samples := []metrics.Sample{{Name: "/gc/cycles/total:gc-cycles"}, {Name: "/gc/heap/live:bytes"}}
-	metrics.Read(samples)
-	var pace gcPace
-	before := samples[0].Value.Uint64()
-	set := gcIdle
-	tick := time.NewTicker(gcLook)
+	var pacer gcPacer
+	current := gcNormal
+	debug.SetGCPercent(current)
+	lastCycles, lastAllocated, _ := read()
+	tick := time.NewTicker(gcSampleEvery)
 	defer tick.Stop()
 	for {
 		select {
@@ -77,17 +98,18 @@ func paceGC(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		metrics.Read(samples)
-		cycles, live := samples[0].Value.Uint64(), samples[1].Value.Uint64()
-		pace.next(cycles - before)
-		before = cycles
-		// While a node is busy its heap moves all the time: small steps are not worth it.
-		if want := pace.percent(live, memory); want != set && (want == gcIdle || set == gcIdle || want < set-set/10 || want > set+set/10) {
-			debug.SetGCPercent(want)
-			if want == gcIdle {
-				debug.FreeOSMemory() // what it was busy with would go back only bit by bit
-			}
-			set = want
+		cycles, allocated, live := read()
+		pacer.sample(cycles-lastCycles, allocated-lastAllocated)
+		lastCycles, lastAllocated = cycles, allocated
+		// Each change stops the world, and a busy heap moves all the time: skip small steps.
+		want := pacer.percent(live, memory)
+		if want >= current-current/10 && want <= current+current/10 {
+			continue
+		}
+		current = want
+		debug.SetGCPercent(current)
+		if pacer.activity == activityIdle {
+			debug.FreeOSMemory() // the runtime would take minutes to return it
 		}
 	}
 }

@@ -2,51 +2,53 @@ package main
 
 import "testing"
 
-func TestGCPace(t *testing.T) {
-	var p gcPace
-	looks := func(collections uint64, n int) {
-		for range n {
-			p.next(collections)
-		}
-	}
-	steps := []struct {
-		what        string
-		collections uint64
-		looks       int
-		busy        bool
+const megabyte = 1 << 20
+
+func TestGCPacerFollowsActivity(t *testing.T) {
+	var p gcPacer
+	for _, step := range []struct {
+		what              string
+		samples           int
+		cycles, allocated uint64
+		want              activity
 	}{
-		{"an idle node", 0, 30, false},
-		{"a collection now and then", 1, 1, false},
-		{"and quiet", 0, 10, false},
-		{"many", 2, 1, true},
-		{"fewer, since there may be more garbage", 1, 50, true},
-		{"none", 0, 9, true},
-		{"none for long", 0, 11, false},
-	}
-	for _, s := range steps {
-		looks(s.collections, s.looks)
-		if p.busy != s.busy {
-			t.Errorf("after %d looks at %s: busy %v", s.looks, s.what, p.busy)
+		{"just started", 9, 0, megabyte / 2, activityNormal},
+		{"quiet for ten seconds", 1, 0, megabyte / 2, activityIdle},
+		{"quiet for a minute", 60, 0, megabyte / 2, activityIdle},
+		{"a burst, with frequent collections because the heap is tight", 1, 3, 60 * megabyte, activityNormal},
+		{"steady light work", 30, 0, 5 * megabyte, activityNormal},
+		{"frequent collections", 1, 2, 200 * megabyte, activityBusy},
+		{"fewer collections, because more garbage is allowed", 50, 1, 200 * megabyte, activityBusy},
+		{"light work again", 10, 0, 5 * megabyte, activityNormal},
+		{"frequent collections again", 1, 2, 200 * megabyte, activityBusy},
+		{"quiet for nine seconds", 9, 0, 0, activityBusy},
+		{"quiet for one more", 1, 0, 0, activityIdle},
+	} {
+		for range step.samples {
+			p.sample(step.cycles, step.allocated)
+		}
+		if p.activity != step.want {
+			t.Errorf("%s: activity %d, want %d", step.what, p.activity, step.want)
 		}
 	}
 }
 
 func TestGCPercent(t *testing.T) {
-	const mb = 1 << 20
 	for _, c := range []struct {
 		what         string
-		busy         bool
+		activity     activity
 		live, memory uint64
 		want         int
 	}{
-		{"idle", false, 100 * mb, 16384 * mb, 50},
-		{"busy", true, 100 * mb, 16384 * mb, 200},
-		{"busy on a small machine", true, 128 * mb, 1024 * mb, 150},
-		{"busy with a large heap", true, 1024 * mb, 4096 * mb, 100},
-		{"busy with nothing known", true, 100 * mb, 0, 50},
-		{"busy with nothing in use", true, 0, 1024 * mb, 200},
+		{"idle", activityIdle, 100 * megabyte, 16384 * megabyte, 15},
+		{"normal", activityNormal, 100 * megabyte, 16384 * megabyte, 50},
+		{"busy", activityBusy, 100 * megabyte, 16384 * megabyte, 200},
+		{"busy on a small machine", activityBusy, 128 * megabyte, 1024 * megabyte, 150},
+		{"busy with a large heap", activityBusy, 1024 * megabyte, 4096 * megabyte, 100},
+		{"busy with unknown memory", activityBusy, 100 * megabyte, 0, 50},
+		{"busy with an empty heap", activityBusy, 0, 1024 * megabyte, 200},
 	} {
-		if got := (&gcPace{busy: c.busy}).percent(c.live, c.memory); got != c.want {
+		if got := (&gcPacer{activity: c.activity}).percent(c.live, c.memory); got != c.want {
 			t.Errorf("%s: %d %%, want %d", c.what, got, c.want)
 		}
 	}
