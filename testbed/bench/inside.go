@@ -23,6 +23,7 @@ type question struct {
 	Count   int       `json:"count"`   // pods one at a time; or to leave running
 	Batch   int       `json:"batch"`   // pods at once
 	Objects int       `json:"objects"` // ConfigMaps
+	Size    int       `json:"size"`    // bytes in each
 }
 
 // startTimes answers start.
@@ -39,7 +40,7 @@ func runInside(ctx context.Context, args []string) error {
 	if err := json.Unmarshal([]byte(args[0]), &q); err != nil {
 		return fmt.Errorf("read question: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Minute)
 	defer cancel()
 	client, err := connect(ctx)
 	if err != nil {
@@ -53,6 +54,8 @@ func runInside(ctx context.Context, args []string) error {
 		answer, err = startPods(ctx, client, q)
 	case "load":
 		answer, err = struct{}{}, load(ctx, client, q)
+	case "use":
+		answer, err = struct{}{}, useHeavily(ctx, client)
 	default:
 		err = fmt.Errorf("unknown question %q", q.Kind)
 	}

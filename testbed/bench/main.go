@@ -51,6 +51,8 @@ type settings struct {
 	pods     int
 	batch    int
 	objects  int
+	size     int
+	heavyUse bool
 	idle     time.Duration
 	profiles string
 	skip     string
@@ -101,7 +103,9 @@ func parse(args []string) (settings, error) {
 	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each side")
 	flags.IntVar(&s.pods, "pods", 10, "pods started one at a time in a round")
 	flags.IntVar(&s.batch, "batch", 10, "pods started at once, and running while idle")
-	flags.IntVar(&s.objects, "objects", 1000, "ConfigMaps of 1 KB while idle")
+	flags.IntVar(&s.objects, "objects", 1000, "ConfigMaps while idle")
+	flags.IntVar(&s.size, "size", 1024, "bytes in each of these ConfigMaps")
+	flags.BoolVar(&s.heavyUse, "heavy-use", false, "after the idle time, use the API heavily and measure the idle node again")
 	flags.DurationVar(&s.idle, "idle", time.Minute, "how long to look at an idle node; 0 leaves it out")
 	flags.StringVar(&s.profiles, "profiles", "", "directory for CPU and heap profiles of moot")
 	flags.StringVar(&s.skip, "skip", "", "parts of a round to leave out: pods,restart,reboot")

@@ -203,24 +203,3 @@ func removePods(ctx context.Context, client kubernetes.Interface) error {
 	}
 	return pause(ctx, time.Second)
 }
-
-// load leaves pods running and objects stored.
-func load(ctx context.Context, client kubernetes.Interface, q question) error {
-	if err := makeNamespace(ctx, client); err != nil {
-		return err
-	}
-	if _, err := startBatch(ctx, client, "idle", q.Count); err != nil {
-		return err
-	}
-	value := strings.Repeat("x", 1024)
-	for i := range q.Objects {
-		object := &corev1.ConfigMap{
-			ObjectMeta: metav1.ObjectMeta{Name: fmt.Sprintf("object-%d", i)},
-			Data:       map[string]string{"value": value},
-		}
-		if _, err := client.CoreV1().ConfigMaps(namespace).Create(ctx, object, metav1.CreateOptions{}); err != nil {
-			return err
-		}
-	}
-	return nil
-}

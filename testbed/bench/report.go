@@ -73,6 +73,12 @@ func (t *table) idleRows() {
 		}
 		return float64(s.results.idle.AfterGC) / mb, true
 	})
+	t.row("daemons, anonymous memory, idle again after heavy use", "MB", func(s *side) (float64, bool) {
+		if s.results.rested == nil {
+			return 0, false
+		}
+		return float64(s.results.rested.DaemonAnon) / mb, true
+	})
 	number("one shim, anonymous memory, median", "MB", func(u *idleUse) float64 { return float64(u.ShimAnon) / mb })
 	number("shims", "", func(u *idleUse) float64 { return float64(u.Shims) })
 	number("daemons, CPU of one core", "%", func(u *idleUse) float64 { return 100 * u.DaemonCPU })

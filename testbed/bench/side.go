@@ -41,6 +41,7 @@ type results struct {
 	batch   []time.Duration
 	batchPU []time.Duration
 	idle    *idleUse
+	rested  *idleUse // idle again after heavy use
 }
 
 // startResult is one start, in time after the daemon's process began.
@@ -184,11 +185,19 @@ func (s *side) round(ctx context.Context, set settings, last bool) (err error) {
 	if !last || set.idle == 0 {
 		return nil
 	}
-	if err := ask(ctx, s.cluster, question{Kind: "load", Count: set.batch, Objects: set.objects}, &struct{}{}); err != nil {
+	if err := ask(ctx, s.cluster, question{Kind: "load", Count: set.batch, Objects: set.objects, Size: set.size}, &struct{}{}); err != nil {
 		return err
 	}
 	use, err := s.idle(ctx, set.idle, set.profiles)
 	s.results.idle = &use
+	if err != nil || !set.heavyUse {
+		return err
+	}
+	if err := ask(ctx, s.cluster, question{Kind: "use"}, &struct{}{}); err != nil {
+		return err
+	}
+	rested, err := s.idle(ctx, set.idle, set.profiles)
+	s.results.rested = &rested
 	return err
 }
 
