@@ -71,8 +71,9 @@ func (s *schemas) install(server *genericapiserver.GenericAPIServer, v2 *common.
 }
 
 // forget drops the type definitions once all servers of the chain are prepared. Each
-// build of a document then creates its own.
-func (s *schemas) forget() { s.v3.Definitions = nil }
+// build of a document then creates its own. The builders store a closure in their
+// configuration that keeps a whole build alive, so later builds get a copy of it.
+func (s *schemas) forget() { s.v3.Definitions, s.v3.GetOperationIDAndTagsFromRoute = nil, nil }
 
 // buildIndex builds each version 3 document once, for its hash.
 func (s *schemas) buildIndex() error {
@@ -148,7 +149,7 @@ func (s *schemas) buildV3(service *restful.WebService) http.Handler {
 	alone := restful.NewContainer()
 	alone.Add(service)
 	m := mux.NewPathRecorderMux("schema")
-	routes.OpenAPI{V3Config: s.v3}.InstallV3(alone, m)
+	routes.OpenAPI{V3Config: new(*s.v3)}.InstallV3(alone, m) // a copy: see forget
 	return m
 }
 

@@ -74,7 +74,7 @@ func (s *schemas) mergeV2(othersJSON []byte) (*spec.Swagger, error) {
 	if err := others.UnmarshalJSON(othersJSON); err != nil {
 		return nil, fmt.Errorf("parse the aggregator's document: %w", err)
 	}
-	_, built := routes.OpenAPI{Config: s.v2}.InstallV2(s.container, mux.NewPathRecorderMux("unused"))
+	_, built := routes.OpenAPI{Config: new(*s.v2)}.InstallV2(s.container, mux.NewPathRecorderMux("unused")) // a copy: see forget
 	// The merge compares definitions by their Go values, so both must come from JSON.
 	data, err := built.MarshalJSON()
 	if err != nil {

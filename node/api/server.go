@@ -169,7 +169,7 @@ func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas
 	schemas := newSchemas()
 	around := head.BuildHandlerChainFunc
 	head.BuildHandlerChainFunc = func(h http.Handler, c *genericapiserver.Config) http.Handler {
-		return around(schemas.filterV2(usage.List(h)), c)
+		return around(plainLocalWatches(schemas.filterV2(usage.List(h))), c)
 	}
 	if !decidesAnonymous(s.opts.Authentication) {
 		openProbes(head)
