@@ -120,6 +120,9 @@ func (s *side) timed(ctx context.Context, kind string, begin func(context.Contex
 		err := begin(ctx)
 		saidAt = time.Now()
 		said <- err
+		if err != nil {
+			cancel() // there is no start to watch
+		}
 	}()
 	var started time.Time
 	err := poll(ctx, 10*time.Millisecond, func(ctx context.Context) bool {
