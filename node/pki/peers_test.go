@@ -123,6 +123,24 @@ func TestDirectoryOfOneNode(t *testing.T) {
 	}
 }
 
+func TestRotationKeepsTheMachine(t *testing.T) {
+	dir, params := t.TempDir(), testParams()
+	params.Machine = "0123456789abcdef"
+	ensure(t, dir, params, testTime())
+	stages, err := PlanRotation(dir, testTime())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for n, stage := range [][]byte{stages.Trust, stages.Issue, stages.Drop} {
+		if err := AdoptPeers(dir, stage, "n1", testTime()); err != nil {
+			t.Fatal(err)
+		}
+		if got := Machine(readCert(t, filepath.Join(dir, "peer.crt"))); got != params.Machine {
+			t.Errorf("stage %d: the certificate names machine %q", n, got)
+		}
+	}
+}
+
 // During a rotation, members at adjacent stages trust each other and can decrypt each other's
 // gossip.
 func TestStages(t *testing.T) {

@@ -102,6 +102,14 @@ func AdoptPeers(dir string, data []byte, node string, now time.Time) error {
 		}
 	}
 	e := &ensurer{dir: dir, now: now, bundle: &Bundle{}}
+	// The new certificate must name the same machine, or removing it would not lock it out.
+	old, err := readFile(e.pair(peerBase).Cert)
+	if err != nil {
+		return err
+	}
+	if cert, err := decodeCert(old); err == nil { // a damaged one is replaced
+		e.params.Machine = Machine(cert)
+	}
 	_, err = e.ensurePair(peerBase, incoming.signer, peerLeaf(node))
 	return err
 }
