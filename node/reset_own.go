@@ -37,7 +37,9 @@ var ownFiles = []string{
 // contains at least one.
 var markerFiles = []string{directoriesFile, "membership.json", "moot.sock", "store.run", sysctlsFile}
 
-func isOwnFile(name string) bool { return slices.Contains(ownFiles, name) }
+func isOwnFile(name string) bool {
+	return slices.Contains(ownFiles, name) || atomicfile.IsTemporary(name)
+}
 
 func isMarkerFile(name string) bool { return slices.Contains(markerFiles, name) }
 

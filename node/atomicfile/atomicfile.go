@@ -9,12 +9,20 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 )
 
 // Suffix ends the names of temporary files. A crash may leave one behind.
 const Suffix = ".new"
+
+const tempPrefix = ".moot-"
+
+// IsTemporary reports whether [Write] or [Copy] gives its temporary files such a name.
+func IsTemporary(name string) bool {
+	return strings.HasPrefix(name, tempPrefix) && strings.HasSuffix(name, Suffix)
+}
 
 // Write replaces path and syncs the file and its directory. The umask does not apply to mode.
 func Write(path string, data []byte, mode fs.FileMode) error {
@@ -28,7 +36,7 @@ func Copy(path string, from io.Reader, mode fs.FileMode) error {
 
 // CopyVia is [Copy] with the temporary file in dir, on the same file system.
 func CopyVia(dir, path string, from io.Reader, mode fs.FileMode) error {
-	f, err := os.CreateTemp(dir, ".moot-*"+Suffix)
+	f, err := os.CreateTemp(dir, tempPrefix+"*"+Suffix)
 	if err != nil {
 		return err
 	}
