@@ -51,6 +51,7 @@ func (a *Agent) newSerf(r *running) error {
 	ml.BindAddr, ml.BindPort = a.advertise().Addr().String(), int(a.advertise().Port())
 	ml.AdvertiseAddr, ml.AdvertisePort = ml.BindAddr, ml.BindPort
 	ml.Keyring = keyring
+	ml.EnableCompression = false // it allocates 64 KB for each packet, and probes do not shrink
 	ml.ProbeInterval, ml.ProbeTimeout = probeInterval, probeTimeout
 	ml.SuspicionMult, ml.SuspicionMaxTimeoutMult = suspicionMult, suspicionMax
 	ml.GossipInterval, ml.GossipNodes, ml.RetransmitMult = gossipInterval, gossipNodes, retransmitMult
