@@ -66,7 +66,7 @@ func (l *loader) openLeases(db *pebble.DB, now func() time.Time) (*lessor, error
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = iter.Close() }()
+	defer func() { _ = iter.Close() }() // it only repeats iter.Error
 	for ok := iter.First(); ok; ok = iter.Next() {
 		ttl, err := decodeNumber(iter.Value())
 		if err != nil || len(iter.Key()) != 9 {

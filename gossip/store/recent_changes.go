@@ -2,8 +2,16 @@ package store
 
 import (
 	"sync"
+	"time"
 
 	"github.com/mootkube/moot/gossip/crdt"
+)
+
+const (
+	// recentIdleAfter is the time without changes after which most recent ones are dropped.
+	recentIdleAfter = 30 * time.Second
+	// recentIdleBytes is how much stays then.
+	recentIdleBytes = 1 << 20
 )
 
 // recent keeps the newest durable changes in memory: all that are not on disk yet, and as many
@@ -15,6 +23,10 @@ type recent struct {
 	records map[int64]*crdt.Record
 	order   []int64 // revisions held, oldest first
 	bytes   int64
+
+	durable int64       // argument of the last shrink
+	added   bool        // since the last shrink
+	idle    *time.Timer // calls expire
 }
 
 func newRecent(limit int64) *recent {
@@ -31,6 +43,7 @@ func (c *recent) add(r *crdt.Record) {
 	} else {
 		c.order = append(c.order, int64(r.Mod))
 	}
+	c.added = true
 	c.records[int64(r.Mod)] = r
 	c.bytes += recordBytes(r)
 }
@@ -64,8 +77,29 @@ func (c *recent) fill(kvs []KeyValue, found []selected) (absent []int) {
 func (c *recent) shrink(durable int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.durable = durable
+	c.dropLocked(c.limit)
+	if c.added && c.bytes > recentIdleBytes {
+		if c.idle == nil {
+			c.idle = time.AfterFunc(recentIdleAfter, c.expire)
+		}
+		c.idle.Reset(recentIdleAfter)
+	}
+	c.added = false
+}
+
+// expire frees memory on an idle node.
+func (c *recent) expire() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.added {
+		c.dropLocked(recentIdleBytes)
+	}
+}
+
+func (c *recent) dropLocked(limit int64) {
 	n := 0
-	for n < len(c.order) && c.bytes > c.limit && c.order[n] <= durable {
+	for n < len(c.order) && c.bytes > limit && c.order[n] <= c.durable {
 		rev := c.order[n]
 		c.bytes -= recordBytes(c.records[rev])
 		delete(c.records, rev)
