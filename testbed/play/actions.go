@@ -17,14 +17,14 @@ import (
 // action is what a step can do.
 type action struct {
 	about  string // for --help
-	object string // what it needs
+	object string // the kind of argument it needs
 	on     bool   // it needs nodes
 	kind   dashboard.Kind
-	text   string // how the story tells it: NODES, OBJECT, and a|b for one node or several
+	text   string // the text in the story: NODES, OBJECT, and a|b for singular and plural
 	do     func(ctx context.Context, p *player, s step, nodes []string) error
 }
 
-// What an action can need.
+// Kinds of argument that an action can need.
 const (
 	nodesObject   = "nodes"
 	numberObject  = "a number of pods"
@@ -35,36 +35,36 @@ const (
 
 const (
 	lostPercent = 20                    // of frames
-	slowWrites  = 20                    // a second, unless the step says how many
-	lateBy      = 50 * time.Millisecond // unless the step says by how much
+	slowWrites  = 20                    // default writes per second
+	lateBy      = 50 * time.Millisecond // default delay
 )
 
-// onDisks are actions that need disks of the nodes' own.
+// onDisks are the actions that need a separate disk for each node.
 var onDisks = []string{"fill", "slow", "repair"}
 
 var actions = map[string]action{
-	"deploy":  {"run the web service, deployment/web, in so many pods; clients ask it after this step", numberObject, true, dashboard.Change, "a web service with OBJECT pods is deployed", deploy},
+	"deploy":  {"deploy the web service, deployment/web, with that many pods, and start its clients", numberObject, true, dashboard.Change, "a web service with OBJECT pods is deployed", deploy},
 	"run":     {"run a shell command on nodes", commandObject, true, dashboard.Change, "on NODES: OBJECT", runCommand},
 	"wait":    {"wait", timeObject, false, "", "", wait},
-	"crash":   {"cut the power of nodes at the same moment", nodesObject, true, dashboard.Fault, "NODES loses|lose power", onNodes((*testbed.Cluster).Crash)},
-	"kill":    {"kill the daemons of nodes; their pods run on", nodesObject, true, dashboard.Fault, "the daemon|daemons of NODES is|are killed", onNodes((*testbed.Cluster).Kill)},
+	"crash":   {"power off nodes at the same moment", nodesObject, true, dashboard.Fault, "NODES loses|lose power", onNodes((*testbed.Cluster).Crash)},
+	"kill":    {"kill the daemons of nodes; their pods keep running", nodesObject, true, dashboard.Fault, "the daemon|daemons of NODES is|are killed", onNodes((*testbed.Cluster).Kill)},
 	"stop":    {"stop the daemons of nodes, as a service manager does", nodesObject, true, dashboard.Fault, "the daemon|daemons of NODES is|are stopped", onNodes((*testbed.Cluster).Stop)},
 	"pause":   {"freeze nodes", nodesObject, true, dashboard.Fault, "NODES stands|stand still", onNodes((*testbed.Cluster).Pause)},
-	"wipe":    {"cut the power of nodes and give them empty disks", nodesObject, true, dashboard.Fault, "NODES loses|lose power and disk|disks", wipe},
+	"wipe":    {"power off nodes and erase their disks", nodesObject, true, dashboard.Fault, "NODES loses|lose power and disk|disks", wipe},
 	"start":   {"start nodes after crash, kill, stop or wipe", nodesObject, true, dashboard.Repair, "NODES starts|start again", start},
-	"upgrade": {"give nodes, one after the other, the version under test", nodesObject, true, dashboard.Fault, "NODES is|are upgraded", upgrade},
-	"resume":  {"let nodes go on after pause", nodesObject, true, dashboard.Repair, "NODES goes|go on", onNodes((*testbed.Cluster).Resume)},
-	"cut":     {"separate nodes from all others", nodesObject, true, dashboard.Fault, "the network separates NODES from all others", cut},
-	"deafen":  {"A > B: B receives nothing from A any more", twoObject, false, dashboard.Fault, "the network drops what goes this way: OBJECT", deafen},
+	"upgrade": {"upgrade nodes to the version under test, one by one", nodesObject, true, dashboard.Fault, "NODES is|are upgraded", upgrade},
+	"resume":  {"resume paused nodes", nodesObject, true, dashboard.Repair, "NODES goes|go on", onNodes((*testbed.Cluster).Resume)},
+	"cut":     {"partition nodes from all others", nodesObject, true, dashboard.Fault, "the network separates NODES from all others", cut},
+	"deafen":  {"A > B: drop all packets from A to B", twoObject, false, dashboard.Fault, "the network drops what goes this way: OBJECT", deafen},
 	"lose":    {"drop 20% of the packets of nodes", nodesObject, true, dashboard.Fault, "NODES loses|lose one in five packets", lose},
-	"delay":   {"have packets to and from nodes take longer, a fifth more or less", nodesObject, true, dashboard.Fault, "packets to and from NODES take DELAY longer", delay},
-	"heal":    {"make the network whole again", "", false, dashboard.Repair, "the network is whole again", heal},
-	"fill":    {"fill the disks of nodes but for 4 MB", nodesObject, true, dashboard.Fault, "the disk|disks of NODES is|are full", onNodes((*testbed.Cluster).Fill)},
-	"slow":    {"have the disks of nodes take only a few writes a second", nodesObject, true, dashboard.Fault, "the disk|disks of NODES takes|take WRITES writes a second", slow},
-	"repair":  {"give all disks room and speed again", "", false, dashboard.Repair, "all disks have room and speed again", repair},
+	"delay":   {"delay packets to and from nodes, with 20% jitter", nodesObject, true, dashboard.Fault, "packets to and from NODES take DELAY longer", delay},
+	"heal":    {"end all partitions, packet loss and delays", "", false, dashboard.Repair, "the network is whole again", heal},
+	"fill":    {"fill the disks of nodes, leaving 4 MB free", nodesObject, true, dashboard.Fault, "the disk|disks of NODES is|are full", onNodes((*testbed.Cluster).Fill)},
+	"slow":    {"limit the disks of nodes to a few writes per second", nodesObject, true, dashboard.Fault, "the disk|disks of NODES takes|take WRITES writes a second", slow},
+	"repair":  {"undo fill and slow on all disks", "", false, dashboard.Repair, "all disks have room and speed again", repair},
 }
 
-// check refuses an object that the action cannot have.
+// check rejects an invalid argument for the action.
 func (a action) check(object string) error {
 	switch a.object {
 	case "":
@@ -148,7 +148,7 @@ func start(ctx context.Context, p *player, _ step, nodes []string) error {
 	if err := p.bed.Start(ctx, nodes...); err != nil {
 		return err
 	}
-	return p.bed.LoadWebImage(ctx) // from no registry
+	return p.bed.LoadWebImage(ctx) // the image is in no registry
 }
 
 // upgrade does on each node what a user does: stop the daemon, install, start it.

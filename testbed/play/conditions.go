@@ -10,35 +10,34 @@ import (
 // condition is what a scenario can wait for.
 type condition struct {
 	about string
-	text  string // how the story tells it
-	// holds says whether it is true, and since when.
+	text  string // the text in the story
+	// holds reports whether the condition is true, and since when.
 	holds func(l look) (since time.Time, ok bool)
-	// lasts says whether it has been true since look.began; nil: as holds does.
+	// lasts reports whether it has been true since look.began. If it is nil, holds is used.
 	lasts func(l look) bool
 }
 
 // look is the cluster at one moment after a step.
 type look struct {
-	at, began   time.Time // when the look began, and when the step did
+	at, began   time.Time // when this poll began, and when the step began
 	now         []nodeView
-	pods        map[string]string // the containers of before
-	lastAnswer  time.Time         // when the request began that was answered last
-	lastFailure time.Time         // the same of the one that failed last
+	pods        map[string]string // the containers from before the faults
+	lastAnswer  time.Time         // start of the last answered request
+	lastFailure time.Time         // start of the last failed request
 }
 
-const settled = 2 * time.Second // without a failed request: the service is well again
+const settled = 2 * time.Second // time without a failed request that counts as recovered
 
 var conditions = map[string]condition{
-	"one leader":   {about: "every node follows a leader that it reaches; one on each side of a partition", text: "a leader is there", holds: seen(led)},
-	"same content": {about: "all nodes are one cluster, with the same content", text: "all nodes are one cluster with the same content", holds: seen(united)},
-	"answers":      {about: "no request to the web service fails any more", text: "all requests are answered", holds: answered, lasts: unfailing},
-	"same pods": {about: "the pods of before the faults run on, on the same nodes", text: "the same pods run", holds: func(l look) (time.Time, bool) {
+	"one leader":   {about: "every node follows a reachable leader; each side of a partition has one", text: "a leader is there", holds: seen(led)},
+	"same content": {about: "all nodes form one cluster and have the same content", text: "all nodes are one cluster with the same content", holds: seen(united)},
+	"answers":      {about: "requests to the web service no longer fail", text: "all requests are answered", holds: answered, lasts: unfailing},
+	"same pods": {about: "the pods from before the faults still run on the same nodes", text: "the same pods run", holds: func(l look) (time.Time, bool) {
 		return l.at, maps.Equal(l.pods, containers(l.now))
 	}},
 }
 
-// told is how the story tells that a condition is true; always: that it has been all the
-// time.
+// told returns the story's text for a true condition. With always, it has been true throughout.
 func (c condition) told(always bool) string {
 	if always && c.lasts != nil {
 		return "no request failed"
@@ -54,12 +53,12 @@ func (c condition) still(l look) bool {
 	return ok
 }
 
-// seen makes a condition of what is seen now.
+// seen turns a predicate on the current state into a condition.
 func seen(is func(now []nodeView) bool) func(look) (time.Time, bool) {
 	return func(l look) (time.Time, bool) { return l.at, is(l.now) }
 }
 
-// serving is the condition that so many pods run on nodes that are on; on each side of a
+// serving is the condition that running nodes have at least that many pods, on each side of a
 // partition.
 func serving(pods int) condition {
 	text := fmt.Sprintf("%d pods serve", pods)
@@ -92,7 +91,7 @@ func answered(l look) (since time.Time, ok bool) {
 
 func unfailing(l look) bool { return !l.lastAnswer.IsZero() && !l.lastFailure.After(l.began) }
 
-// led reports whether every node that is on follows one that leads and that it reaches.
+// led reports whether every running node follows a leader that it can reach.
 func led(views []nodeView) bool {
 	leads := map[string]int{}
 	for _, v := range views {
@@ -103,15 +102,15 @@ func led(views []nodeView) bool {
 	return len(leads) > 0 && !slices.ContainsFunc(views, func(v nodeView) bool { return isOn(v) && leads[v.leader] != v.Side })
 }
 
-// united reports whether all nodes follow one leader and hold the same.
+// united reports whether all nodes follow one leader and have the same digest.
 func united(views []nodeView) bool {
 	return !slices.ContainsFunc(views, func(v nodeView) bool {
 		return v.leader == "" || v.leader != views[0].leader || v.digest != views[0].digest
 	})
 }
 
-// containers lists the service's containers, as a node that is on knows them, and where
-// each runs. Those that are being deleted are not among them.
+// containers maps the service's containers to their nodes, according to the first running node. It
+// skips terminating pods.
 func containers(views []nodeView) map[string]string {
 	all := map[string]string{}
 	i := slices.IndexFunc(views, isOn)

@@ -9,22 +9,22 @@ import (
 	"github.com/mootkube/moot/cmd/dashboard"
 )
 
-// sets are words for nodes, as they are at that moment.
+// sets are keywords that select nodes by their current state.
 var sets = map[string]struct {
 	about string
 	nodes func(views []nodeView) []string
 }{
-	"leader":      {"the one that leads", func(v []nodeView) []string { return having(v, func(n nodeView) bool { return n.Leads }) }},
-	"follower":    {"one that does not lead", func(v []nodeView) []string { return upTo(1, having(v, follows)) }},
-	"half":        {"half of those that are on, or less", func(v []nodeView) []string { on := having(v, isOn); return on[len(on)-len(on)/2:] }},
-	"all but one": {"all that are on but the first", func(v []nodeView) []string { on := having(v, isOn); return on[min(1, len(on)):] }},
-	"first":       {"the first that is on", func(v []nodeView) []string { return upTo(1, having(v, isOn)) }},
-	"last":        {"the last that is on", func(v []nodeView) []string { on := having(v, isOn); return on[max(0, len(on)-1):] }},
-	"all":         {"all that are on", func(v []nodeView) []string { return having(v, isOn) }},
-	"off": {"those that are off", func(v []nodeView) []string {
+	"leader":      {"the leader", func(v []nodeView) []string { return having(v, func(n nodeView) bool { return n.Leads }) }},
+	"follower":    {"one node that is not the leader", func(v []nodeView) []string { return upTo(1, having(v, follows)) }},
+	"half":        {"half of the running nodes, rounded down", func(v []nodeView) []string { on := having(v, isOn); return on[len(on)-len(on)/2:] }},
+	"all but one": {"all running nodes except the first", func(v []nodeView) []string { on := having(v, isOn); return on[min(1, len(on)):] }},
+	"first":       {"the first running node", func(v []nodeView) []string { return upTo(1, having(v, isOn)) }},
+	"last":        {"the last running node", func(v []nodeView) []string { on := having(v, isOn); return on[max(0, len(on)-1):] }},
+	"all":         {"all running nodes", func(v []nodeView) []string { return having(v, isOn) }},
+	"off": {"all nodes that are off", func(v []nodeView) []string {
 		return having(v, func(n nodeView) bool { return n.State == dashboard.Off })
 	}},
-	"paused": {"those that are paused", func(v []nodeView) []string {
+	"paused": {"all paused nodes", func(v []nodeView) []string {
 		return having(v, func(n nodeView) bool { return n.State == dashboard.Paused })
 	}},
 }
@@ -47,14 +47,14 @@ func without(names, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(n string) bool { return slices.Contains(others, n) })
 }
 
-// namesIn splits text that is no word for nodes.
+// namesIn splits a list of node names.
 func namesIn(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' })
 }
 
 var nodeName = regexp.MustCompile(`^n[1-9]\d?$`)
 
-// checkNodes refuses what can never be nodes.
+// checkNodes rejects text that is neither a keyword nor a list of node names.
 func checkNodes(text string) error {
 	text = strings.TrimSpace(text)
 	if _, ok := sets[text]; ok {
@@ -67,7 +67,7 @@ func checkNodes(text string) error {
 	return nil
 }
 
-// pick finds the nodes that a step is about: by a word for them, or by their names.
+// pick resolves a step's nodes, given as a keyword or as names.
 func (p *player) pick(text string) ([]string, error) {
 	if set, ok := sets[strings.TrimSpace(text)]; ok {
 		return set.nodes(p.before), nil
