@@ -11,19 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Packet is an IPv4 packet as it passes the network between machines.
+// Packet is an IPv4 packet captured between machines.
 type Packet struct {
 	From, To netip.Addr
 	Protocol int
-	Port     int // that it is for, of TCP and UDP
+	Port     int // destination port, for TCP and UDP
 }
 
-// Capture hands each IPv4 packet between machines to see, once or twice, until stop is
-// called.
+// Capture calls see once or twice for each IPv4 packet between machines, until stop is called.
 func (c *Cluster) Capture(see func(Packet)) (stop func() error, err error) {
 	socket, err := inNetns(c.bridgeFile(), func() (*os.File, error) {
-		// All protocols, in the network's byte order: a bridge shows what it
-		// passes on to no socket for one.
+		// ETH_P_ALL in network byte order. A socket for one protocol does not see bridged frames.
 		const everything = unix.ETH_P_ALL<<8 | unix.ETH_P_ALL>>8
 		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, everything)
 		return os.NewFile(uintptr(fd), "packets"), err //nolint:gosec // not negative without an error
@@ -52,7 +50,7 @@ func (c *Cluster) Capture(see func(Packet)) (stop func() error, err error) {
 	return func() error { return errors.Join(socket.Close(), <-ended) }, nil
 }
 
-// readPacket reads what is behind the Ethernet header.
+// readPacket parses the payload of an Ethernet frame.
 func readPacket(frame []byte) (p Packet, ok bool) {
 	const link, header = 14, 20
 	if len(frame) < link+header || binary.BigEndian.Uint16(frame[link-2:]) != unix.ETH_P_IP {

@@ -17,21 +17,21 @@ import (
 
 // hierarchy is one mounted cgroup hierarchy of the machine.
 type hierarchy struct {
-	Mount   string `json:"mount"`   // where, for instance /sys/fs/cgroup/memory
+	Mount   string `json:"mount"`   // mount point, such as /sys/fs/cgroup/memory
 	V2      bool   `json:"v2"`      //
 	Options string `json:"options"` // v1: controllers or name=, as mount takes them
 }
 
-// Leaves of a node's cgroup. Processes sit in leaves alone, beside the
-// kubepods that kubelet makes: v2 allows no processes in inner nodes.
+// Leaves of a node's cgroup, next to the kubelet's kubepods. All processes are in leaves, because
+// cgroup v2 allows none in inner cgroups.
 const (
 	leafInit = "init"
 	leafMoot = "moot"
 	leafExec = "exec"
 )
 
-// hierarchies lists the mounted hierarchies under /sys/fs/cgroup: every v1
-// controller, the v2 one of a hybrid machine, or the one of a v2 machine.
+// hierarchies lists the hierarchies mounted under /sys/fs/cgroup: each v1 controller and the v2
+// hierarchy, if there is one.
 func hierarchies() ([]hierarchy, error) {
 	b, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -66,7 +66,7 @@ func parseHierarchies(mountinfo string) []hierarchy {
 	return hs
 }
 
-// v1Options keeps of the super block options those that name the hierarchy.
+// v1Options returns the superblock options that identify the hierarchy.
 func v1Options(super string) string {
 	var keep []string
 	for o := range strings.SplitSeq(super, ",") {
@@ -87,8 +87,7 @@ func (h hierarchy) cluster(id string) string { return filepath.Join(h.Mount, "mo
 
 func (h hierarchy) node(id, name string) string { return filepath.Join(h.cluster(id), name) }
 
-// createCgroups makes the cgroup of a node with its leaves in every
-// hierarchy.
+// createCgroups creates a node's cgroup and its leaves in every hierarchy.
 func createCgroups(id, node string) error {
 	hs, err := hierarchies()
 	if err != nil {
@@ -119,8 +118,8 @@ func createCgroups(id, node string) error {
 	return nil
 }
 
-// makeCgroup creates one cgroup. A v1 cpuset takes no process until it has
-// processors and memory nodes.
+// makeCgroup creates one cgroup. A v1 cpuset needs CPUs and memory nodes before it accepts a
+// process.
 func makeCgroup(h hierarchy, dir string) error {
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("create cgroup: %w", err)
@@ -143,8 +142,7 @@ func makeCgroup(h hierarchy, dir string) error {
 	return nil
 }
 
-// delegate enables the controllers that kubelet uses, as far as the machine
-// has them, for the children of a v2 cgroup.
+// delegate enables the kubelet's controllers, where available, for the children of a v2 cgroup.
 func delegate(dir string) error {
 	missing, err := undelegated(dir)
 	if err != nil {
@@ -178,8 +176,8 @@ func undelegated(dir string) ([]string, error) {
 	return missing, nil
 }
 
-// rootUndelegated lists what the machine's own root does not delegate, so
-// that it can be put back.
+// rootUndelegated lists the controllers that the host's root cgroup does not delegate, so that this
+// can be restored later.
 func rootUndelegated() ([]string, error) {
 	hs, err := hierarchies()
 	if err != nil {
@@ -193,8 +191,7 @@ func rootUndelegated() ([]string, error) {
 	return nil, nil
 }
 
-// withdraw undoes delegate at the machine's root. A controller that somebody
-// else has come to use stays.
+// withdraw undoes delegate in the host's root cgroup. Controllers that others now use stay enabled.
 func withdraw(names []string) error {
 	hs, err := hierarchies()
 	if err != nil {
@@ -238,10 +235,9 @@ func moveProcess(id, node, leaf string, pid int) error {
 	return nil
 }
 
-// enterThread puts the calling thread, which the caller has locked, into a
-// cgroup of the node in every v1 hierarchy, so that what it forks starts
-// there; for v2, where threads of one process cannot part, it returns the
-// open directory for clone3. The caller ends the thread afterwards.
+// enterThread moves the calling thread into a cgroup of the node in every v1 hierarchy, so that its
+// children start there. In v2 all threads share a cgroup, so it returns the open directory for
+// clone3 instead. The caller must have locked the thread and must end it afterwards.
 func enterThread(id, node, leaf string) (*os.File, error) {
 	hs, err := hierarchies()
 	if err != nil {
@@ -266,8 +262,7 @@ func enterThread(id, node, leaf string) (*os.File, error) {
 	return v2, nil
 }
 
-// freeze stops or continues every process of a node and returns when that is
-// so.
+// freeze freezes or thaws every process of a node and waits until that has taken effect.
 func freeze(ctx context.Context, id, node string, frozen bool) error {
 	hs, err := hierarchies()
 	if err != nil {
@@ -299,7 +294,7 @@ func freeze(ctx context.Context, id, node string, frozen bool) error {
 	return waitFileContains(ctx, filepath.Join(dir, "cgroup.events"), state)
 }
 
-// CanSlowDown reports what SlowDown lacks on this machine.
+// CanSlowDown returns an error if this host does not support SlowDown.
 func CanSlowDown() error {
 	_, err := throttling()
 	return err
@@ -307,7 +302,7 @@ func CanSlowDown() error {
 
 const v1WriteLimit = "blkio.throttle.write_iops_device"
 
-// throttling finds the hierarchy that limits what is written to devices.
+// throttling finds the hierarchy that throttles writes to block devices.
 func throttling() (hierarchy, error) {
 	hs, err := hierarchies()
 	if err != nil {
@@ -326,8 +321,8 @@ func throttling() (hierarchy, error) {
 	return hierarchy{}, errors.New("slow down a disk: this machine has neither the cgroup controller io (v2) nor blkio with throttling (v1)")
 }
 
-// limitWrites has a device take so many writes a second from a node's daemon, or as many as
-// it can for zero. The daemon's cgroup alone has the limit: v1 applies none to children.
+// limitWrites limits the writes per second from a node's daemon to a device. Zero removes the
+// limit. It is set on the daemon's own cgroup, because v1 does not apply it to children.
 func limitWrites(id, node string, device uint64, perSecond int) error {
 	h, err := throttling()
 	if err != nil {
@@ -354,9 +349,8 @@ func waitFileContains(ctx context.Context, file, want string) error {
 	})
 }
 
-// removeCgroups removes the cgroup of a node, or of the whole cluster when
-// node is empty, from every hierarchy. No process may run in it; those that
-// are on their way out are waited for.
+// removeCgroups removes a node's cgroup from every hierarchy, or the cluster's if node is empty.
+// The cgroup must have no running processes; it waits for those that are exiting.
 func removeCgroups(ctx context.Context, id, node string) error {
 	hs, err := hierarchies()
 	if err != nil {
@@ -400,7 +394,7 @@ func removeCgroupTree(dir string) error {
 	return err
 }
 
-// poll calls done until it says so, fails or ctx ends.
+// poll calls done until it returns true or an error, or ctx ends.
 func poll(ctx context.Context, every time.Duration, what string, done func() (bool, error)) error {
 	t := time.NewTicker(every)
 	defer t.Stop()

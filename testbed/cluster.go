@@ -15,49 +15,47 @@ import (
 	"time"
 )
 
-// Config says where a cluster lives and what runs on its nodes.
+// Config describes where a cluster is stored and what runs on its nodes.
 type Config struct {
-	// Dir holds everything of the cluster: state, disks, logs. Required,
-	// absolute.
+	// Dir holds the cluster's state, disks and logs. Required, absolute.
 	Dir string
 	// Bin is the directory of the binaries under test, first on PATH inside
 	// nodes. Required for Up, absolute.
 	Bin string
-	// Version is the directory below Bin whose programs nodes have at first, see
-	// [Cluster.Install]. Empty: those in Bin itself.
+	// Version is the subdirectory of Bin with the binaries that nodes start with, see
+	// [Cluster.Install]. Empty means Bin itself.
 	Version string
-	// Init is the program that becomes the nodes' init; it calls Reexec first
-	// thing. Empty: the program that runs.
+	// Init is the binary that becomes each node's init. It must call Reexec first. Empty means the
+	// current executable.
 	Init string
 	// Daemon is the command that runs on each node, before its flags.
 	Daemon []string
 	// DaemonArgs are added to the daemon's flags on every node.
 	DaemonArgs []string
-	// Standalone lets a cluster of several nodes consist of daemons that do
-	// not know each other. Otherwise the others join the first.
+	// Standalone runs independent daemons. Otherwise all nodes join the first.
 	Standalone bool
-	// Port is where a daemon takes those who join.
+	// Port is the port on which a daemon accepts joining nodes.
 	Port uint16
-	// TokenCommand, run on a member, prints a token to join by.
+	// TokenCommand prints a join token when run on a member.
 	TokenCommand []string
-	// CheckNode, after the daemon has said it is ready, decides whether its
-	// node serves. Nil takes the daemon's word.
+	// CheckNode reports whether a node works, once its daemon has reported ready. Nil skips the
+	// check.
 	CheckNode func(ctx context.Context, c *Cluster, node string) (bool, error)
-	// CheckWhole, after all have joined, decides whether they are one
-	// cluster. Nil takes the nodes' word.
+	// CheckWhole reports whether the nodes form one cluster, once all have joined. Nil skips the
+	// check.
 	CheckWhole func(ctx context.Context, c *Cluster, nodes []string) (bool, error)
-	// Disk is the size in bytes of a disk of each node's own for its daemon's data, which
-	// Fill and SlowDown need. Zero: the data is a directory of this machine.
+	// Disk is the size in bytes of each node's separate data disk, which Fill and SlowDown need.
+	// With zero, the data is in a directory on the host.
 	Disk int64
 	// ReadyTimeout bounds the wait for one node.
 	ReadyTimeout time.Duration
 	// Subnet of the bridge, a /24.
 	Subnet netip.Prefix
-	// Progress takes lines for a human. Nil discards them.
+	// Progress receives human-readable progress lines. Nil discards them.
 	Progress io.Writer
 }
 
-// DefaultConfig is a cluster of moot in dir with the binaries in bin.
+// DefaultConfig returns the Config for a Moot cluster in dir with the binaries in bin.
 func DefaultConfig(dir, bin string) Config {
 	return Config{
 		Dir:          dir,
@@ -72,7 +70,7 @@ func DefaultConfig(dir, bin string) Config {
 	}
 }
 
-// Validate reports the first thing wrong with c.
+// Validate returns the first error in c.
 func (c Config) Validate() error {
 	switch {
 	case !filepath.IsAbs(c.Dir):
@@ -97,15 +95,14 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Cluster is a handle on the cluster in a directory, which need not exist.
-// Its methods may be called from several processes at once: those that
-// change something take turns.
+// Cluster is a handle for the cluster in a directory. The cluster need not exist. Several processes
+// may call its methods at once; changes are serialized.
 type Cluster struct {
 	cfg  Config
-	tell sync.Mutex // guards Progress: nodes are waited for side by side
+	tell sync.Mutex // guards Progress, because nodes are awaited concurrently
 }
 
-// New returns a handle; it touches nothing.
+// New returns a handle. It has no side effects.
 func New(cfg Config) (*Cluster, error) {
 	if cfg.Progress == nil {
 		cfg.Progress = io.Discard
@@ -122,10 +119,9 @@ func (c *Cluster) progress(format string, args ...any) {
 	_, _ = fmt.Fprintf(c.cfg.Progress, format+"\n", args...)
 }
 
-// Up creates a cluster of n nodes and returns when all are ready: the first,
-// then the others, which join it side by side. On an existing cluster of n
-// nodes it starts what an earlier Up had not come to, and waits for all. When
-// a node does not become ready the cluster stays, to be looked at, until Down.
+// Up creates a cluster of n nodes and waits until all are ready. It starts the first node, and then
+// the others join it concurrently. On an existing cluster of n nodes it finishes an earlier Up. If
+// a node does not become ready, the cluster is kept for inspection until Down.
 func (c *Cluster) Up(ctx context.Context, n int) error {
 	if os.Geteuid() != 0 {
 		return errors.New("testbed needs root: namespaces, mounts and cgroups; run it with sudo")
@@ -146,7 +142,7 @@ func (c *Cluster) Up(ctx context.Context, n int) error {
 	return c.startFirstTime(ctx, s)
 }
 
-// checkDaemon finds before anything is created whether there is a daemon.
+// checkDaemon checks that the daemon's binary exists, before anything is created.
 func (c *Cluster) checkDaemon() error {
 	daemon := c.cfg.Daemon[0]
 	if !filepath.IsAbs(daemon) {
@@ -158,8 +154,8 @@ func (c *Cluster) checkDaemon() error {
 	return nil
 }
 
-// create makes the bridge and boots the nodes, without their daemons, or
-// adopts a cluster that matches.
+// create creates the bridge and boots the nodes without their daemons, or adopts a matching
+// cluster.
 func (c *Cluster) create(ctx context.Context, n int) (*state, error) {
 	l, err := lockFile(c.path("lock"))
 	if err != nil {
@@ -179,8 +175,8 @@ func (c *Cluster) create(ctx context.Context, n int) (*state, error) {
 	if err := c.save(s); err != nil {
 		return nil, err
 	}
-	// The record of the sysctls is shared by all clusters of the machine; ours
-	// is in the state file before anything can change them.
+	// All clusters on the host share the sysctl record. Our copy is saved in the state file before
+	// anything can change the sysctls.
 	if s.Sysctls, s.Cgroups, err = saveSysctls(s.ID, c.cfg.Dir, s.BootID); err != nil {
 		return nil, err
 	}
@@ -228,7 +224,7 @@ func (c *Cluster) newState() (*state, error) {
 	}, nil
 }
 
-// adopt accepts a cluster that is what Up would have made.
+// adopt accepts an existing cluster if it matches the one that Up would create.
 func (c *Cluster) adopt(s *state, n int) error {
 	boot, err := bootID()
 	if err != nil {
@@ -249,9 +245,8 @@ func (c *Cluster) adopt(s *state, n int) error {
 	return nil
 }
 
-// Down ends the cluster and removes all of it: processes, namespaces,
-// mounts, cgroups, disks, logs; and puts the machine's sysctls back. It needs
-// the state file alone, and may be repeated; without a cluster it does
+// Down removes the cluster's processes, namespaces, mounts, cgroups, disks and logs, and restores
+// the host's sysctls. It needs only the state file and is idempotent. Without a cluster it does
 // nothing.
 func (c *Cluster) Down(ctx context.Context) error {
 	if _, err := os.Stat(c.path("state.json")); errors.Is(err, os.ErrNotExist) {
@@ -275,7 +270,7 @@ func (c *Cluster) Down(ctx context.Context) error {
 	if err := l.removeAndRelease(); err != nil {
 		return err
 	}
-	_ = os.Remove(c.cfg.Dir) // stays when it holds what is not ours
+	_ = os.Remove(c.cfg.Dir) // stays if it contains other files
 	return nil
 }
 
@@ -324,8 +319,7 @@ func (c *Cluster) destroy(ctx context.Context, s *state) error {
 	return nil
 }
 
-// refuseMounts keeps the removal of files out of file systems that are
-// mounted below a directory.
+// refuseMounts fails if a file system is mounted below dir, so that its files are not deleted.
 func refuseMounts(dir string) error {
 	b, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {

@@ -17,28 +17,28 @@ import (
 // MaxDelay is the longest delay in one direction.
 const MaxDelay = time.Second
 
-// delayState is what stands between a node and the bridge while its packets are delayed: a
-// bridge of the node's own, with its port and a tap, whose frames a process passes on to
-// and from a tap on the bridge of all, after a while.
+// delayState describes the delay between a node and the main bridge. The node's port is moved to a
+// separate bridge with a tap. A process forwards frames, with a delay, between that tap and a tap
+// on the main bridge.
 type delayState struct {
 	Delay   time.Duration `json:"delay"`  // in each direction
-	Jitter  time.Duration `json:"jitter"` // more or less
+	Jitter  time.Duration `json:"jitter"` // maximum deviation from Delay
 	Process process       `json:"process"`
 }
 
-// Links of a delayed node beside its port.
+// Names of a delayed node's additional interfaces.
 func nearBridge(node string) string { return node + "-br" }
 func nearTap(node string) string    { return node + "-near" }
 func farTap(node string) string     { return node + "-far" }
 
-// passOn waits until it is on record. Then it becomes the filter, which is process 1 of a pid
-// namespace, so that the switch ends with it. The filter would end with its standard input:
-// that is a pipe which it holds open itself.
+// passOn is a script that waits until its process is recorded in the state. Then it execs the
+// filter, which is process 1 of a pid namespace, so the switch exits with it. The filter exits when
+// its standard input closes, so that is a pipe that it keeps open itself.
 const passOn = `read -r _ || exit
 vde_switch --daemon --hub --tap "$2" --sock hub </dev/null && mkfifo open || exit
 exec wirefilter -v "hub:tap://$3" -d "$1" <>open`
 
-// CanDelay reports what Delay lacks on this machine.
+// CanDelay returns an error if this host does not support Delay.
 func CanDelay() error {
 	for _, p := range [][2]string{{"vde_switch", "vde-switch"}, {"wirefilter", "vde-wirefilter"}} {
 		if _, err := lookPath(p[0], machinePath); err != nil {
@@ -48,8 +48,8 @@ func CanDelay() error {
 	return nil
 }
 
-// Delay has every packet that nodes send or receive take so much longer, more or less by
-// jitter, in place of an earlier delay; zero ends it. It outlives a crash.
+// Delay delays every packet to or from the nodes by delay, plus or minus jitter. It replaces an
+// earlier delay, and zero removes it. The delay survives a crash.
 func (c *Cluster) Delay(ctx context.Context, delay, jitter time.Duration, nodes ...string) error {
 	if delay < 0 || delay > MaxDelay || jitter < 0 || jitter > delay {
 		return fmt.Errorf("delay packets by %s, more or less by %s: 0 to %s are possible, and no more jitter than delay", delay, jitter, MaxDelay)
@@ -91,7 +91,7 @@ func (c *Cluster) startDelay(ctx context.Context, s *state, n *nodeState, delay,
 	late := fmt.Sprintf("%d+%d", delay.Milliseconds(), jitter.Milliseconds())
 	pid, err := inNetns(c.bridgeFile(), func() (int, error) {
 		return syscall.ForkExec("/bin/sh", []string{"sh", "-c", passOn, "sh", late, nearTap(n.Name), farTap(n.Name)}, &syscall.ProcAttr{
-			Dir:   dir, // whose path may be too long for a socket's
+			Dir:   dir, // the full path may be too long for a socket
 			Env:   []string{"PATH=" + machinePath},
 			Files: []uintptr{r.Fd(), logFile.Fd(), logFile.Fd()},
 			Sys:   &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWPID},
@@ -118,7 +118,7 @@ func (c *Cluster) startDelay(ctx context.Context, s *state, n *nodeState, delay,
 
 func (c *Cluster) delayDir(node string) string { return c.path("delays", node) }
 
-// insertDelay connects the taps as soon as the process has made them, and the node to them.
+// insertDelay waits until the process has created the taps, and connects them and the node.
 func (c *Cluster) insertDelay(ctx context.Context, n *nodeState) error {
 	br, err := c.bridge()
 	if err != nil {
@@ -155,7 +155,7 @@ func (c *Cluster) insertDelay(ctx context.Context, n *nodeState) error {
 	)
 }
 
-// endDelay connects a node to the bridge of all again.
+// endDelay connects a node directly to the main bridge again.
 func (c *Cluster) endDelay(ctx context.Context, s *state, n *nodeState) error {
 	if n.Delay == nil {
 		return nil
@@ -167,7 +167,7 @@ func (c *Cluster) endDelay(ctx context.Context, s *state, n *nodeState) error {
 	defer br.Close()
 	err = errors.Join(
 		connect(br, n.Name, bridgeName),
-		n.Delay.Process.killAndWait(ctx, nil), // the taps go with it
+		n.Delay.Process.killAndWait(ctx, nil), // this removes the taps
 		c.unplug(nearBridge(n.Name)),
 		os.RemoveAll(c.delayDir(n.Name)),
 	)
@@ -178,8 +178,7 @@ func (c *Cluster) endDelay(ctx context.Context, s *state, n *nodeState) error {
 	return c.save(s)
 }
 
-// connect makes a link a port of a bridge. A node that is off has no link, and gets one
-// when it boots.
+// connect adds an interface to a bridge. A node that is off has no interface until it boots.
 func connect(br *netlink.Handle, port, bridge string) error {
 	l, err := br.LinkByName(port)
 	if errors.As(err, new(netlink.LinkNotFoundError)) {
@@ -195,7 +194,7 @@ func connect(br *netlink.Handle, port, bridge string) error {
 	return br.LinkSetMaster(l, to)
 }
 
-// roundTrip is how much longer an answer takes because of the node's delay, at most.
+// roundTrip returns the maximum time that the node's delay adds to a round trip.
 func (n *nodeState) roundTrip() time.Duration {
 	if n.Delay == nil {
 		return 0

@@ -20,8 +20,8 @@ var demoManifest string
 // DemoImage is the name of the web app's image.
 const DemoImage = "moot.example/web:v1"
 
-// Demo deploys the web app as a Deployment behind a Service, returns when it
-// answers on the Service's address, and tells out what to try.
+// Demo deploys the web app as a Deployment with a Service and waits until the Service responds.
+// Then it prints commands to try.
 func (c *Cluster) Demo(ctx context.Context, out io.Writer) error {
 	file := c.path("nodes", "web.tar")
 	if err := c.BuildWebImage(ctx, DemoImage, file); err != nil {
@@ -72,7 +72,7 @@ Try:
 	return err
 }
 
-// tryMany is what else there is to try with several nodes.
+// tryMany returns more commands to try on a cluster of several nodes.
 func tryMany(self, node string, others []string) string {
 	if len(others) == 0 {
 		return ""
@@ -86,7 +86,7 @@ func tryMany(self, node string, others []string) string {
 `, self, node, last, strings.Join(others, ","))
 }
 
-// command is how to call testbed for this cluster.
+// command returns the testbed command line for this cluster.
 func (c *Cluster) command() string {
 	wd, _ := os.Getwd()
 	bin := filepath.Join(c.cfg.Bin, "testbed")
@@ -101,7 +101,7 @@ func (c *Cluster) command() string {
 
 func indent(s string) string { return "  " + strings.ReplaceAll(s, "\n", "\n  ") }
 
-// firstOn is a node that is on, and the others that are.
+// firstOn returns the first node that is on, and the other nodes that are on.
 func (c *Cluster) firstOn() (first string, others []string, err error) {
 	s, err := c.load()
 	if err != nil {
@@ -133,8 +133,8 @@ func (c *Cluster) kubectl(ctx context.Context, node, stdin string, args ...strin
 	return strings.TrimSpace(out.String()), nil
 }
 
-// curl asks a URL from a node until it answers, for half a minute: a Service
-// may lag behind its pods.
+// curl requests a URL from a node and retries for half a minute, because a Service may lag behind
+// its pods.
 func (c *Cluster) curl(ctx context.Context, node, url string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -148,7 +148,7 @@ func (c *Cluster) curl(ctx context.Context, node, url string) (string, error) {
 	return answer, err
 }
 
-// findGo looks where Go is usually installed as well: sudo may hide it.
+// findGo also searches Go's usual install location, because sudo may drop it from PATH.
 func findGo() string {
 	for _, path := range []string{"/usr/local/go/bin/go", "/usr/lib/go/bin/go", "/snap/bin/go"} {
 		if _, err := exec.LookPath("go"); err == nil {
@@ -177,8 +177,8 @@ func (c *Cluster) Program(ctx context.Context, name, pkg string) (string, error)
 	return binary, nil
 }
 
-// BuildWebImage writes an image of the web app, testbed/web, as a tar file.
-// The binary is testbed-web of the binary directory, or else is built there.
+// BuildWebImage writes an image of the web app, testbed/web, as a tar file. It uses testbed-web
+// from the binary directory, and builds it there if it is missing.
 func (c *Cluster) BuildWebImage(ctx context.Context, name, file string) error {
 	binary, err := c.Program(ctx, "testbed-web", "./testbed/web")
 	if err != nil {

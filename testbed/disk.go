@@ -14,30 +14,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sizes that a node's own disk can have, in bytes.
+// Size limits for a node's separate disk, in bytes.
 const (
 	MinDisk = 512 << 20
 	MaxDisk = 100 << 30
 )
 
 const (
-	dataDir  = "/var/lib/moot" // on nodes: what the daemon keeps
+	dataDir  = "/var/lib/moot" // the daemon's data directory on a node
 	leftFree = 4 << 20         // bytes that Fill leaves
 )
 
-// diskState is a disk of a node's own, for the daemon's data: an ext4 file system in a
-// sparse file on a loop device. It is mounted in the node's mount namespace alone, by
-// mount, which has the device let go of the file with the last mount. So both go with
-// the node's processes, whatever ends them.
+// diskState describes a node's separate data disk: an ext4 file system in a sparse file on a loop
+// device. It is mounted only in the node's mount namespace, and mount sets the loop device to
+// detach on the last unmount. So both disappear with the node's processes, however they end.
 type diskState struct {
 	Bytes  int64 `json:"bytes"`
 	Full   bool  `json:"full,omitempty"`
-	Writes int   `json:"writes,omitempty"` // at most, a second; 0: no limit
+	Writes int   `json:"writes,omitempty"` // limit per second; 0: no limit
 }
 
 func (c *Cluster) diskFile(node string) string { return c.path("nodes", node, "disk.ext4") }
 
-// makeDisk makes the file system unless the node has it from an earlier boot.
+// makeDisk creates the file system unless it exists from an earlier boot.
 func (c *Cluster) makeDisk(ctx context.Context, n *nodeState) error {
 	file := c.diskFile(n.Name)
 	if _, err := os.Stat(file); !errors.Is(err, fs.ErrNotExist) {
@@ -70,7 +69,7 @@ func mountDisk(disk string, b bootConfig) error {
 	return nil
 }
 
-// waitDetached returns when no loop device has the disk of a node that is off.
+// waitDetached waits until no loop device uses the disk of a node that is off.
 func (c *Cluster) waitDetached(ctx context.Context, n *nodeState) error {
 	file, err := filepath.EvalSymlinks(c.diskFile(n.Name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -90,14 +89,14 @@ func (c *Cluster) waitDetached(ctx context.Context, n *nodeState) error {
 	})
 }
 
-// Fill leaves so little room on the disks of nodes that their daemons refuse changes. Like
-// SlowDown it needs [Config.Disk], and outlives a crash.
+// Fill fills the nodes' disks so far that their daemons refuse changes. Like SlowDown, it needs
+// [Config.Disk] and survives a crash.
 func (c *Cluster) Fill(_ context.Context, nodes ...string) error {
 	return c.changeDisks(nodes, func(d *diskState) { d.Full = true })
 }
 
-// SlowDown has the disks of nodes take so many writes a second from their daemons, or as
-// many as they can for zero. A change is one write or a few.
+// SlowDown limits the daemons' disk writes per second. Zero removes the limit. A change takes one
+// or a few writes.
 func (c *Cluster) SlowDown(_ context.Context, writes int, nodes ...string) error {
 	if writes < 0 {
 		return fmt.Errorf("%d writes a second: 0 or more are possible", writes)
@@ -141,7 +140,7 @@ func (c *Cluster) changeDisks(nodes []string, change func(*diskState)) error {
 	})
 }
 
-// applyDisk makes the disk of a node that is on as full and as slow as it should be.
+// applyDisk applies the recorded Fill and SlowDown settings to a node that is on.
 func applyDisk(s *state, n *nodeState) error {
 	data := fmt.Sprintf("/proc/%d/root%s", n.Init.PID, dataDir)
 	if err := fill(filepath.Join(data, "filler"), n.Disk.Full); err != nil {
@@ -157,7 +156,7 @@ func applyDisk(s *state, n *nodeState) error {
 	return nil
 }
 
-// fill has a file take the room that is left, or none.
+// fill makes a file use up the free space if full is set, and frees that space otherwise.
 func fill(file string, full bool) error {
 	if !full {
 		if err := os.Remove(file); !errors.Is(err, fs.ErrNotExist) {

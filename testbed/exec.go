@@ -14,24 +14,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Command is what Exec runs on a node or a machine.
+// Command is a command that Exec runs on a node or a machine.
 type Command struct {
 	Argv []string
 	// Env is added to the environment there.
 	Env []string
-	// Dir is where to run, "/" when empty or absent on the node.
+	// Dir is the working directory. If it is empty or missing on the node, "/" is used.
 	Dir    string
 	Stdin  io.Reader
 	Stdout io.Writer
 	Stderr io.Writer
-	// Signals are passed on to the command. Nil passes none.
+	// Signals are forwarded to the command. It may be nil.
 	Signals <-chan os.Signal
 }
 
-// Exec runs a command in all namespaces of a node and in the exec leaf of
-// its cgroup, and returns its exit status: 128 and the signal's number when a
-// signal ended it. The command is killed when ctx ends; when this process is
-// killed it runs on, at the latest until the node's end.
+// Exec runs a command in a node's namespaces and in the exec leaf of its cgroup. It returns the
+// exit status, or 128 plus the signal number if a signal ended the command. The command is killed
+// when ctx ends. If this process is killed, the command keeps running, at most until the node goes
+// down.
 func (c *Cluster) Exec(ctx context.Context, node string, cmd Command) (int, error) {
 	s, err := c.load()
 	if err != nil {
@@ -67,8 +67,8 @@ func (c *Cluster) Exec(ctx context.Context, node string, cmd Command) (int, erro
 	})
 }
 
-// enterNode moves the calling thread into the namespaces behind a pidfd. The
-// pid namespace is that of children.
+// enterNode moves the calling thread into the namespaces of a pidfd. The pid namespace applies only
+// to its children.
 func enterNode(pidfd *os.File) error {
 	if err := unix.Unshare(unix.CLONE_FS); err != nil {
 		return err
@@ -77,8 +77,7 @@ func enterNode(pidfd *os.File) error {
 		unix.CLONE_NEWUTS|unix.CLONE_NEWIPC|unix.CLONE_NEWCGROUP)
 }
 
-// run starts the command, which is looked for on a path, from the calling
-// thread, in that thread's namespaces, and waits for it.
+// run looks up the command in path, starts it in the calling thread's namespaces, and waits for it.
 func run(ctx context.Context, c Command, path string, env []string, cgroupDir *os.File) (int, error) {
 	if len(c.Argv) == 0 {
 		return 0, errors.New("run: no command")
@@ -126,7 +125,7 @@ func run(ctx context.Context, c Command, path string, env []string, cgroupDir *o
 	return 0, err
 }
 
-// lookPath finds a command on a PATH, as the calling thread sees the files.
+// lookPath finds a command in path, in the calling thread's mount namespace.
 func lookPath(name, path string) (string, error) {
 	if strings.Contains(name, "/") {
 		return name, nil

@@ -8,14 +8,13 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Kill ends the daemons of nodes with SIGKILL and returns when they are dead.
-// Nothing else is touched: pods live on.
+// Kill sends SIGKILL to the nodes' daemons and waits until they have exited. Pods keep running.
 func (c *Cluster) Kill(_ context.Context, nodes ...string) error {
 	return c.endDaemons("kill", opKill, nodes)
 }
 
-// Stop ends the daemons of nodes with SIGTERM, as a service manager does, and
-// returns when they have ended. Pods live on.
+// Stop sends SIGTERM to the nodes' daemons, like a service manager, and waits until they have
+// exited. Pods keep running.
 func (c *Cluster) Stop(_ context.Context, nodes ...string) error {
 	return c.endDaemons("stop", opStop, nodes)
 }
@@ -38,14 +37,13 @@ func (c *Cluster) endDaemons(name, op string, nodes []string) error {
 	})
 }
 
-// Crash is a power loss of nodes at one time: when it returns, every process
-// of theirs is gone without a word to its peers, and so are their links and
-// /run. The disks stay, see the package comment for what that means. A node
-// that is off is no error.
+// Crash simulates a simultaneous power loss of nodes. When it returns, their processes, links and
+// /run are gone, and peers were not notified. The disks remain; see the package comment. A node
+// that is already off is not an error.
 func (c *Cluster) Crash(ctx context.Context, nodes ...string) error {
 	return c.withNodes(nodes, func(s *state, ns []*nodeState) error {
-		// The links go first: a dying process sends FIN and RST, a machine
-		// without power does not.
+		// Remove the links first. A dying process sends FIN and RST, but a machine without power
+		// does not.
 		for _, n := range ns {
 			if err := c.unplug(n.Name); err != nil {
 				return fmt.Errorf("crash %s: %w", n.Name, err)
@@ -60,13 +58,13 @@ func (c *Cluster) Crash(ctx context.Context, nodes ...string) error {
 	})
 }
 
-// powerOff ends all of a node but its disk.
+// powerOff removes everything of a node except its disk.
 func (c *Cluster) powerOff(ctx context.Context, s *state, n *nodeState) error {
 	if err := c.unplug(n.Name); err != nil {
 		return fmt.Errorf("crash %s: %w", n.Name, err)
 	}
-	// Process 1 takes all others of its pid namespace with it. A frozen one
-	// dies on v1 when it thaws.
+	// Killing process 1 kills its whole pid namespace. On v1, a frozen process dies only when
+	// thawed.
 	thaw := func() error {
 		if err := thawPods(s.ID, n.Name); err != nil || !n.Paused {
 			return err
@@ -86,8 +84,7 @@ func (c *Cluster) powerOff(ctx context.Context, s *state, n *nodeState) error {
 	return c.save(s)
 }
 
-// Wipe takes the power of a node and gives it an empty disk: when it starts
-// again it is a new machine, which joins as any other.
+// Wipe powers a node off and gives it an empty disk. On its next start it joins as a new machine.
 func (c *Cluster) Wipe(ctx context.Context, node string) error {
 	return c.withNode(node, func(s *state, n *nodeState) error {
 		if err := c.powerOff(ctx, s, n); err != nil {
@@ -110,8 +107,8 @@ func (c *Cluster) Wipe(ctx context.Context, node string) error {
 	})
 }
 
-// Start brings back what Kill, Stop or Crash took: it boots the nodes that
-// are off, starts the daemons side by side, and returns when all are ready.
+// Start undoes Kill, Stop and Crash. It boots the nodes that are off, starts the daemons
+// concurrently, and waits until all are ready.
 func (c *Cluster) Start(ctx context.Context, nodes ...string) error {
 	if err := c.StartOnly(ctx, nodes...); err != nil {
 		return err
@@ -139,7 +136,7 @@ func (c *Cluster) StartOnly(ctx context.Context, nodes ...string) error {
 				return fmt.Errorf("start %s: it is paused, resume it", node)
 			}
 			if !n.Init.alive() {
-				// After a crash of our own there may be remains.
+				// A crashed testbed command may have left resources behind.
 				if err := c.powerOff(ctx, s, n); err != nil {
 					return err
 				}
@@ -156,8 +153,8 @@ func (c *Cluster) StartOnly(ctx context.Context, nodes ...string) error {
 	return nil
 }
 
-// Pause freezes every process of nodes and returns when they stand still.
-// Their kernel goes on: connections stay open and are acknowledged.
+// Pause freezes every process of the nodes and waits until they are frozen. The kernel keeps
+// running, so connections stay open and segments are acknowledged.
 func (c *Cluster) Pause(ctx context.Context, nodes ...string) error {
 	return c.withNodes(nodes, func(s *state, ns []*nodeState) error {
 		for _, n := range ns {
@@ -199,8 +196,8 @@ func (c *Cluster) withNode(node string, fn func(*state, *nodeState) error) error
 	return c.withNodes([]string{node}, func(s *state, ns []*nodeState) error { return fn(s, ns[0]) })
 }
 
-// withNodes runs fn with the nodes' state while no other command can change
-// it. An unknown node is found before anything is done to the others.
+// withNodes runs fn on the nodes' state under the cluster lock. It fails before calling fn if a
+// node is unknown.
 func (c *Cluster) withNodes(nodes []string, fn func(*state, []*nodeState) error) error {
 	return c.locked(func(s *state) error {
 		found := make([]*nodeState, 0, len(nodes))

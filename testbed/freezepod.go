@@ -9,9 +9,9 @@ import (
 	"slices"
 )
 
-// FreezePod makes a pod impossible to kill, as hung storage does, until its node
-// crashes or boots again. It returns [errors.ErrUnsupported] without the freezer of
-// cgroup v1: that of v2 lets SIGKILL through.
+// FreezePod makes a pod impossible to kill, as hung storage does, until its node crashes or
+// reboots. It returns [errors.ErrUnsupported] without the cgroup v1 freezer, because the v2 freezer
+// lets SIGKILL through.
 func (c *Cluster) FreezePod(ctx context.Context, node, uid string) error {
 	return c.withNode(node, func(s *state, _ *nodeState) error {
 		files, err := podFreezers(s.ID, node, uid)

@@ -20,28 +20,27 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// ImageSpec describes an image around one binary.
+// ImageSpec describes an image that contains one binary.
 type ImageSpec struct {
-	// Name is the reference the image carries in the tar.
+	// Name is the image reference in the tar file.
 	Name string
-	// Binary is an executable on the machine; it becomes the
-	// entrypoint, at Path, or at / under its own base name.
+	// Binary is an executable on the host. It becomes the entrypoint, at Path or else in / under
+	// its base name.
 	Binary string
 	Path   string
 	// Libraries adds the loader and the libraries that the binary is linked to. Without
 	// it the binary has to be static.
 	Libraries bool
-	// Links are further paths in the image at which the binary is found, for
-	// one that behaves by the name it is called.
+	// Links are additional paths to the binary, for binaries that behave according to their name.
 	Links []string
 	// User to run as, root when empty.
 	User string
-	// Padding adds a file of that many bytes that do not compress.
+	// Padding adds a file of that many incompressible bytes.
 	Padding int64
 }
 
-// BuildImage writes an image as a tar file that docker load, moot image
-// import and RegistryPush take. The same input gives the same image.
+// BuildImage writes an image as a tar file for docker load, moot image import or RegistryPush. The
+// result is reproducible.
 func BuildImage(spec ImageSpec, file string) error {
 	img, err := spec.image()
 	if err != nil {
@@ -139,7 +138,7 @@ func (spec ImageSpec) layer(libraries []string) ([]byte, error) {
 	return buf.Bytes(), err
 }
 
-// noise is n bytes that look random and are always the same (xorshift64).
+// noise returns n deterministic pseudorandom bytes (xorshift64).
 func noise(n int64) []byte {
 	b := make([]byte, n)
 	x := uint64(0x9e3779b97f4a7c15)
@@ -181,7 +180,7 @@ func (c *Cluster) LoadImage(ctx context.Context, file string) error {
 }
 
 func (c *Cluster) loadOn(ctx context.Context, n *nodeState, file string) error {
-	// Onto the node's disk: its /tmp is not the machine's.
+	// Copy the file to the node's disk, because the node has a separate /tmp.
 	from, err := os.Open(file)
 	if err != nil {
 		return err

@@ -16,16 +16,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The names under which this program starts itself again.
+// The names under which this binary re-executes itself.
 const (
 	initName     = "moot-testbed-init"
 	registryName = "moot-testbed-registry"
 	machineName  = "moot-testbed-machine"
 )
 
-// Reexec runs the role that this process was started for, when it is one of
-// the package's own (a node's init, a registry, a machine), and does not return then. A
-// program that makes clusters calls it first thing in main, or in TestMain.
+// Reexec checks whether this process was started as a node's init, a registry or a machine. If so,
+// it runs that role and does not return. A binary that creates clusters must call it first in main
+// or TestMain.
 func Reexec() {
 	var err error
 	switch os.Args[0] {
@@ -45,8 +45,8 @@ func Reexec() {
 	os.Exit(0)
 }
 
-// request is one question to a node's init, a line of JSON; the log for
-// opStart comes with it as a file descriptor.
+// request is a request to a node's init, sent as a line of JSON. For opStart, the log file's
+// descriptor is sent with it.
 type request struct {
 	Op   string   `json:"op"`
 	Argv []string `json:"argv,omitempty"`
@@ -60,15 +60,14 @@ const (
 	opStop   = "stop"
 )
 
-// daemonStatus is what init knows about the daemon, and the answer to every
-// request.
+// daemonStatus is the daemon's state as init sees it. It is the response to every request.
 type daemonStatus struct {
 	Error   string    `json:"error,omitempty"`
 	PID     int       `json:"pid,omitempty"` // inside the node, 0 when it does not run
-	Ready   bool      `json:"ready"`         // it has said READY=1
+	Ready   bool      `json:"ready"`         // it has sent READY=1
 	Text    string    `json:"text,omitempty"`
 	Started time.Time `json:"started,omitzero"`
-	Exit    string    `json:"exit,omitempty"` // how it ended last
+	Exit    string    `json:"exit,omitempty"` // how it last exited
 }
 
 // supervisor is the state of a node's init.
@@ -78,13 +77,13 @@ type supervisor struct {
 	gone   chan struct{} // closed when the running daemon has been reaped
 }
 
-// runInit is process 1 of a node: it builds the file tree, then reaps
-// orphans and keeps the daemon, until it is killed.
+// runInit is process 1 of a node. It builds the file tree, then reaps orphans and supervises the
+// daemon until it is killed.
 func runInit() error {
 	signal.Ignore(unix.SIGTERM, unix.SIGINT, unix.SIGHUP, unix.SIGPIPE)
 	var b bootConfig
-	// Everything up to the end of the configuration waits for the parent to
-	// have us on record: when it dies before, we read half a document.
+	// The parent finishes sending the configuration only after it has recorded this process. If it
+	// dies earlier, decoding fails.
 	if err := json.NewDecoder(os.Stdin).Decode(&b); err != nil {
 		return fmt.Errorf("read boot configuration: %w", err)
 	}
@@ -133,7 +132,7 @@ func passCredentials(c *net.UnixConn) error {
 	return errors.Join(err, serr)
 }
 
-// detachStdio lets go of the pipes of the command that started us.
+// detachStdio closes the pipes to the parent command.
 func detachStdio() error {
 	null, err := os.OpenFile("/dev/null", os.O_RDWR, 0)
 	if err != nil {
@@ -147,8 +146,7 @@ func detachStdio() error {
 	return null.Close()
 }
 
-// reap collects every child that ends: the daemon, and all orphans of the
-// node.
+// reap reaps every child that exits: the daemon and all orphans of the node.
 func (s *supervisor) reap(chld <-chan os.Signal) {
 	for range chld {
 		s.reapAll()
@@ -156,8 +154,7 @@ func (s *supervisor) reap(chld <-chan os.Signal) {
 }
 
 func (s *supervisor) reapAll() {
-	// Under the lock: a child started by start is known before it is waited
-	// for here.
+	// The lock ensures that start has recorded a child before it is reaped here.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for {
@@ -180,8 +177,7 @@ func (s *supervisor) reapAll() {
 	}
 }
 
-// listenNotify takes sd_notify messages, from the daemon's main process
-// alone.
+// listenNotify receives sd_notify messages. It accepts them only from the daemon's main process.
 func (s *supervisor) listenNotify(c *net.UnixConn) {
 	buf, oob := make([]byte, 4096), make([]byte, unix.CmsgSpace(unix.SizeofUcred))
 	for {
@@ -215,7 +211,7 @@ func (s *supervisor) listenNotify(c *net.UnixConn) {
 	}
 }
 
-// serve answers one command.
+// serve handles one request.
 func (s *supervisor) serve(conn *net.UnixConn) {
 	defer func() { _ = conn.Close() }()
 	_ = conn.SetDeadline(time.Now().Add(time.Minute))
@@ -260,7 +256,7 @@ func (s *supervisor) handle(r request, logFile *os.File) error {
 	return fmt.Errorf("unknown command %q", r.Op)
 }
 
-// start runs the daemon in the moot leaf, in a session of its own.
+// start runs the daemon in the moot leaf, in a new session.
 func (s *supervisor) start(r request, logFile *os.File) error {
 	if logFile == nil || len(r.Argv) == 0 {
 		return errors.New("start the daemon: no log or no command")
@@ -290,14 +286,14 @@ func (s *supervisor) start(r request, logFile *os.File) error {
 	return nil
 }
 
-// joinLeaf moves the shell into the daemon's cgroup leaf in every hierarchy
-// and becomes the daemon.
+// joinLeaf is a script that moves its shell into the daemon's cgroup leaf in every hierarchy and
+// execs the daemon.
 const joinLeaf = `for f in /sys/fs/cgroup/` + leafMoot + `/cgroup.procs /sys/fs/cgroup/*/` + leafMoot + `/cgroup.procs; do
 	if [ -e "$f" ]; then echo $$ >"$f" || exit 125; fi
 done
 exec "$@"`
 
-// end sends the daemon, and nothing else, a signal to end by, and waits.
+// end sends a signal to the daemon only, and waits for it to exit.
 func (s *supervisor) end(sig unix.Signal, patience time.Duration) error {
 	s.mu.Lock()
 	pid, gone := s.daemon.PID, s.gone
@@ -305,8 +301,7 @@ func (s *supervisor) end(sig unix.Signal, patience time.Duration) error {
 		s.mu.Unlock()
 		return errors.New("the daemon does not run")
 	}
-	// Only we can reap it, and not before the lock is released: the pid is
-	// still its.
+	// The pid cannot have been reused: only we reap the daemon, and that needs the lock.
 	err := unix.Kill(pid, sig)
 	s.mu.Unlock()
 	if err != nil {
@@ -320,14 +315,14 @@ func (s *supervisor) end(sig unix.Signal, patience time.Duration) error {
 	}
 }
 
-// ask sends one request to the init of a node and returns its answer. The
-// log file, when given, becomes the daemon's output.
+// ask sends one request to a node's init and returns the response. The log file, if given, receives
+// the daemon's output.
 func ask(init process, r request, logFile *os.File) (daemonStatus, error) {
 	var st daemonStatus
 	if !init.alive() {
 		return st, errors.New("the node is off")
 	}
-	// The node's root, as seen through its init: no path of ours leads there.
+	// The socket is reachable only through the root directory of the node's init.
 	addr := &net.UnixAddr{Name: fmt.Sprintf("/proc/%d/root%s", init.PID, controlSock), Net: "unix"}
 	conn, err := net.DialUnix("unix", nil, addr)
 	if err != nil {

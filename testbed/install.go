@@ -5,10 +5,9 @@ import (
 	"path/filepath"
 )
 
-// Install gives a node the programs of another version, as an upgrade of its packages
-// does: those in a directory below [Config.Bin], or in Bin itself if version is empty.
-// What runs there goes on; the next start of the daemon takes the new ones, and so does
-// each command from now on.
+// Install switches a node to another version's binaries, like a package upgrade. The version is a
+// subdirectory of [Config.Bin], or empty for Bin itself. Running processes are not affected. New
+// commands and the next start of the daemon use the new binaries.
 func (c *Cluster) Install(node, version string) error {
 	if version != "" && !filepath.IsLocal(version) {
 		return fmt.Errorf("install on %s: %q is not below the directory of the binaries", node, version)

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// startFirstTime starts the daemons of a new cluster and returns when all are
-// ready: the first alone, the others side by side, joining it.
+// startFirstTime starts the daemons of a new cluster and waits until all are ready. The first
+// starts alone, and then the others join it concurrently.
 func (c *Cluster) startFirstTime(ctx context.Context, s *state) error {
 	begin := time.Now()
 	ready := func(ctx context.Context, node string) error {
@@ -48,8 +48,8 @@ func (c *Cluster) startFirstTime(ctx context.Context, s *state) error {
 	return nil
 }
 
-// sideBySide does something to several nodes at once, bounded by what a small
-// machine can start at one time. The first failure ends the rest.
+// sideBySide calls do for the nodes concurrently, with a limit that suits a small host. The first
+// failure cancels the rest.
 func sideBySide(ctx context.Context, nodes []string, do func(context.Context, string) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(max(4, runtime.NumCPU()))
@@ -84,9 +84,8 @@ func (c *Cluster) startFresh(ctx context.Context, node string) error {
 	return c.withNode(node, func(s *state, n *nodeState) error { return c.startDaemon(s, n, env...) })
 }
 
-// joinEnv tells the daemon of a node that is no member yet whom to join; the
-// first node founds the cluster. The environment is for the token's sake:
-// arguments are there for all to read.
+// joinEnv returns the environment that tells a new node's daemon which member to join. The first
+// node creates the cluster. Flags would expose the token to all users.
 func (c *Cluster) joinEnv(ctx context.Context, s *state, n *nodeState) ([]string, error) {
 	founded := slices.ContainsFunc(s.Nodes, func(m *nodeState) bool { return m.Member })
 	if s.Standalone || n.Member || !founded && n.Name == s.Nodes[0].Name {
@@ -105,7 +104,7 @@ func (c *Cluster) joinEnv(ctx context.Context, s *state, n *nodeState) ([]string
 	return nil, fmt.Errorf("start %s: it is no member yet, and no member is on that it could join", n.Name)
 }
 
-// token has a member make a token.
+// token creates a join token on a member.
 func (c *Cluster) token(ctx context.Context, node string) (string, error) {
 	var out, errOut bytes.Buffer
 	code, err := c.Exec(ctx, node, Command{Argv: c.cfg.TokenCommand, Stdout: &out, Stderr: &errOut})
@@ -119,7 +118,7 @@ func (c *Cluster) token(ctx context.Context, node string) (string, error) {
 	return token, nil
 }
 
-// WaitWhole returns when the nodes are one cluster.
+// WaitWhole waits until the nodes form one cluster.
 func (c *Cluster) WaitWhole(ctx context.Context, nodes []string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.ReadyTimeout, fmt.Errorf("not one cluster after %s", c.cfg.ReadyTimeout))
 	defer cancel()
@@ -132,8 +131,7 @@ func (c *Cluster) WaitWhole(ctx context.Context, nodes []string) error {
 	return err
 }
 
-// Membership is what a daemon says of its cluster, as far as the testbed reads
-// it.
+// Membership is the part of a daemon's cluster status that the testbed reads.
 type Membership struct {
 	Ready    bool     `json:"ready"`
 	Digest   string   `json:"digest"` // of the replicated content
@@ -144,7 +142,7 @@ type Membership struct {
 	Members  []struct {
 		Name  string `json:"name"`
 		State string `json:"state"`
-		// History: it can share one history with the others, as older versions cannot.
+		// History reports that it can share one history with the others. Older versions cannot.
 		History bool `json:"history"`
 	} `json:"members"`
 	Parts []struct {
@@ -164,17 +162,17 @@ type Membership struct {
 	RunOnce RunOnce `json:"runOnce"`
 }
 
-// RunOnce is what a daemon says about workloads that must not run twice.
+// RunOnce is a daemon's status for workloads that must not run twice.
 type RunOnce struct {
 	Enforced   bool     `json:"enforced"`
 	Primary    bool     `json:"primary"`
 	Members    []string `json:"members"` // of the last formed component
 	TieBreaker string   `json:"tieBreaker"`
-	Why        string   `json:"why"` // this side is not primary
+	Why        string   `json:"why"` // why this side is not primary
 	Stopped    []string `json:"stopped"`
 }
 
-// Alive lists the members that are well.
+// Alive lists the members that are alive.
 func (m Membership) Alive() []string {
 	var names []string
 	for _, x := range m.Members {
@@ -185,13 +183,13 @@ func (m Membership) Alive() []string {
 	return names
 }
 
-// Membership asks the daemon of a node.
+// Membership returns the status of a node's daemon.
 func (c *Cluster) Membership(ctx context.Context, node string) (Membership, error) {
 	var m Membership
 	var out, errOut bytes.Buffer
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	// The exit status says whether it is ready, which is in the answer as well.
+	// The exit status only reports readiness, which is also in the output.
 	code, err := c.Exec(ctx, node, Command{Argv: []string{"moot", "status", "-o", "json"}, Stdout: &out, Stderr: &errOut})
 	if err != nil {
 		return m, fmt.Errorf("status of %s: %w", node, err)
@@ -202,8 +200,7 @@ func (c *Cluster) Membership(ctx context.Context, node string) (Membership, erro
 	return m, nil
 }
 
-// OneCluster asks each node whether it sees all of them alive, and whether
-// they name the same leader.
+// OneCluster reports whether the nodes all see each other alive and agree on the leader.
 func OneCluster(ctx context.Context, c *Cluster, nodes []string) (bool, error) {
 	leader := ""
 	for _, node := range nodes {

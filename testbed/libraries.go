@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// librariesOf lists the files that the system reads to start a binary: the loader
-// and the libraries that it finds. A static binary has none.
+// librariesOf lists the dynamic loader and the shared libraries that a binary needs. A static
+// binary has none.
 func librariesOf(binary string) ([]string, error) {
 	f, err := elf.Open(binary)
 	if err != nil {
@@ -29,13 +29,13 @@ func librariesOf(binary string) ([]string, error) {
 		if err != nil {
 			return nil, fmt.Errorf("list the libraries of %s: %w", binary, err)
 		}
-		// One that needs no library but is linked to run at any address has a loader, too.
+		// A position-independent binary can have a loader even if it needs no library.
 		return append([]string{loader}, parseLibraries(string(list))...), nil
 	}
 	return nil, nil
 }
 
-// parseLibraries returns the paths in what a loader lists, such as
+// parseLibraries returns the paths in the loader's output, which has lines such as
 //
 //	libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x00007f5c2a000000)
 func parseLibraries(list string) []string {

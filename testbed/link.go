@@ -13,12 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Unplug pulls a node's cable: no carrier, and nobody reaches it or is reached
-// by it, the bridge neither. The address and the routes of a running node stay,
-// as they do on a machine. When it boots unplugged there is no default route;
-// with bare there is no address either, as on a machine that asks for one and
-// hears nothing, and a running node loses both at once. A node that is off is
-// unplugged when it starts.
+// Unplug pulls a node's cable. The node has no carrier and cannot reach anything, not even the
+// bridge. A running node keeps its address and routes, like a real machine. A node that boots
+// unplugged has no default route. With bare it has no address either, as if DHCP got no reply, and
+// a running node loses both at once. A node that is off is unplugged when it starts.
 func (c *Cluster) Unplug(_ context.Context, node string, bare bool) error {
 	return c.withNode(node, func(s *state, n *nodeState) error {
 		n.Link = linkUnplugged
@@ -44,8 +42,8 @@ func (c *Cluster) Unplug(_ context.Context, node string, bare bool) error {
 	})
 }
 
-// Plug puts the cable back, with the address and the default route, and
-// returns when the node reaches the bridge.
+// Plug reconnects the cable, restores the address and the default route, and waits until the node
+// reaches the bridge.
 func (c *Cluster) Plug(ctx context.Context, node string) error {
 	return c.withNode(node, func(s *state, n *nodeState) error {
 		n.Link = linkUpState
@@ -85,8 +83,8 @@ func (c *Cluster) carrier(port string, on bool) error {
 	return br.LinkSetDown(l)
 }
 
-// Readdress gives a node another address of the subnet in place of the one it has, as
-// a DHCP server may do at any time.
+// Readdress replaces a node's address with another in the subnet, as a DHCP server may do at any
+// time.
 func (c *Cluster) Readdress(node string, addr netip.Addr) error {
 	return c.withNode(node, func(s *state, n *nodeState) error {
 		before := n.Addr
@@ -104,9 +102,9 @@ func (c *Cluster) Readdress(node string, addr netip.Addr) error {
 // reachable reports whether a node is on and plugged in.
 func (n *nodeState) reachable() bool { return n.Link == linkUpState && n.Init.alive() }
 
-// Dial connects from the network of a node, or from the bridge's when node is
-// empty: the place of a client outside the cluster, which no cut separates from
-// any node. The address is literal, no name.
+// Dial connects from a node's network namespace. If node is empty it connects from the bridge's,
+// like an external client that partitions do not affect. The address must be an IP address, not a
+// name.
 func (c *Cluster) Dial(ctx context.Context, node, network, addr string) (net.Conn, error) {
 	ns := c.bridgeFile()
 	if node != "" {
@@ -123,15 +121,15 @@ func (c *Cluster) Dial(ctx context.Context, node, network, addr string) (net.Con
 		}
 		ns = fmt.Sprintf("/proc/%d/ns/net", n.Init.PID)
 	}
-	// A socket stays in the namespace it was made in.
+	// A socket stays in the namespace where it was created.
 	return inNetns(ns, func() (net.Conn, error) {
 		var d net.Dialer
 		return d.DialContext(ctx, network, addr)
 	})
 }
 
-// Listen takes connections of nodes in this process, at an address of the bridge. Port 0 is
-// a free one.
+// Listen listens in this process, on the bridge's address, for connections from nodes. Port 0 picks
+// a free port.
 func (c *Cluster) Listen(ctx context.Context, port uint16) (net.Listener, error) {
 	return inNetns(c.bridgeFile(), func() (net.Listener, error) {
 		var l net.ListenConfig
@@ -152,9 +150,8 @@ func (c *Cluster) Addr(node string) (netip.Addr, error) {
 	return n.Addr, nil
 }
 
-// File is where a file of a node's own disk lies on this machine: what is
-// under /var, /tmp, /srv or /mnt there. With [Config.Disk] the daemon's data is
-// seen only while the node is on.
+// File returns the host path of a file on a node's disk, that is, under /var, /tmp, /srv or /mnt.
+// With [Config.Disk], the daemon's data is visible only while the node is on.
 func (c *Cluster) File(node, path string) string {
 	if s, err := c.load(); err == nil {
 		if n, err := s.node(node); err == nil && n.Disk != nil && n.Init.alive() {
@@ -164,9 +161,8 @@ func (c *Cluster) File(node, path string) string {
 	return c.path("nodes", node, "disk", path)
 }
 
-// Tap opens a packet socket on a node's port of the bridge: what is read are
-// the frames to and from the node, what is written goes to the node as if it
-// came over the wire.
+// Tap opens a packet socket on a node's bridge port. Reads return the frames to and from the node.
+// Written frames reach the node as if they came over the wire.
 func (c *Cluster) Tap(node string) (*os.File, error) {
 	f, err := inNetns(c.bridgeFile(), func() (*os.File, error) {
 		link, err := net.InterfaceByName(node)

@@ -17,19 +17,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Machine is a computer on the nodes' network that is no node: the place of a
-// client from outside. It has a network and processes of its own, the files of
-// this machine, and no way but to its neighbours and by [Machine.Route].
+// Machine is a computer on the nodes' network that is not a node, for running external clients. It
+// has separate network and pid namespaces and shares the host's files. It can reach only its subnet
+// and the routes added by [Machine.Route].
 type Machine struct {
 	Name string
 	Addr netip.Addr
 
 	process process
-	path    string // to look for commands in
+	path    string // search path for commands
 }
 
-// Machine returns the machine of that name, which it makes if it is not there.
-// It goes with the cluster.
+// Machine returns the named machine and creates it if necessary. It is removed with the cluster.
 func (c *Cluster) Machine(_ context.Context, name string) (*Machine, error) {
 	var out *Machine
 	err := c.locked(func(s *state) error {
@@ -60,8 +59,8 @@ func (s *state) machine(m *machineState) *Machine {
 	return &Machine{Name: m.Name, Addr: m.Addr, process: m.Process, path: s.Bin + ":" + machinePath}
 }
 
-// startMachine starts process 1 of the machine, which ends by itself unless it
-// is told that it is on record.
+// startMachine starts the machine's process 1, which exits unless it is told that it has been
+// recorded in the state.
 func (c *Cluster) startMachine(s *state, m *machineState) error {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -100,8 +99,8 @@ func (c *Cluster) startMachine(s *state, m *machineState) error {
 	return err
 }
 
-// runMachine is process 1 of a machine: it lets the kernel reap orphans, and
-// takes all others with it when it is killed.
+// runMachine is process 1 of a machine. It lets the kernel reap orphans. Killing it kills all other
+// processes of the machine.
 func runMachine() error {
 	signal.Ignore(unix.SIGCHLD, unix.SIGTERM, unix.SIGINT, unix.SIGHUP)
 	if n, err := os.Stdin.Read(make([]byte, 2)); n == 0 {
@@ -130,7 +129,7 @@ func (m *Machine) Exec(ctx context.Context, cmd Command) (int, error) {
 	})
 }
 
-// Dial connects from the machine. The address is literal, no name.
+// Dial connects from the machine. The address must be an IP address, not a name.
 func (m *Machine) Dial(ctx context.Context, network, addr string) (net.Conn, error) {
 	if !m.process.alive() {
 		return nil, fmt.Errorf("machine %s is gone", m.Name)
@@ -141,8 +140,7 @@ func (m *Machine) Dial(ctx context.Context, network, addr string) (net.Conn, err
 	})
 }
 
-// Route leads what the machine sends to a range of addresses by way of a
-// neighbour, in place of whatever led there before.
+// Route adds or replaces the machine's route to a prefix.
 func (m *Machine) Route(to netip.Prefix, via netip.Addr) error {
 	if !m.process.alive() {
 		return fmt.Errorf("machine %s is gone", m.Name)

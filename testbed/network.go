@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The bridge namespace answers at .1 of the subnet, registries have .2 to
-// .9, node nX has .10+X, machines that are no nodes have .240 to .247.
+// Addresses in the subnet: the bridge has .1, registries have .2 to .9, node nX has .10+X, and
+// other machines have .240 to .247.
 const (
 	bridgeName    = "br0"
 	nodeLink      = "eth0"
@@ -36,10 +36,9 @@ func host(subnet netip.Prefix, n int) netip.Addr {
 
 func (c *Cluster) bridgeFile() string { return c.path("bridge.netns") }
 
-// inThread runs fn on an operating system thread of its own, which ends with
-// it: fn may change the thread's namespaces and cgroups. That is never the
-// main thread, which cannot end before the process and whose view is what
-// /proc/self shows.
+// inThread runs fn on a separate OS thread that exits afterwards, so fn may change the thread's
+// namespaces and cgroups. It never uses the main thread, which cannot exit before the process and
+// which /proc/self describes.
 func inThread[T any](fn func() (T, error)) (T, error) {
 	type result struct {
 		v   T
@@ -49,7 +48,7 @@ func inThread[T any](fn func() (T, error)) (T, error) {
 	go func() {
 		runtime.LockOSThread()
 		if unix.Gettid() == unix.Getpid() {
-			// Sit on the main thread while another one does it.
+			// Occupy the main thread so that another thread runs fn.
 			defer runtime.UnlockOSThread()
 			v, err := inThread(fn)
 			done <- result{v, err}
@@ -62,8 +61,7 @@ func inThread[T any](fn func() (T, error)) (T, error) {
 	return r.v, r.err
 }
 
-// createBridge makes the network namespace of the bridge, held by a bind
-// mount, and the bridge in it.
+// createBridge creates the bridge and its network namespace, which a bind mount keeps alive.
 func (c *Cluster) createBridge(subnet netip.Prefix) error {
 	file := c.bridgeFile()
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -78,8 +76,7 @@ func (c *Cluster) createBridge(subnet netip.Prefix) error {
 		if err := unix.Mount(self, file, "", unix.MS_BIND, ""); err != nil {
 			return none, fmt.Errorf("hold namespace: %w", err)
 		}
-		// Packets to nowhere are answered as unreachable, at once, instead
-		// of vanishing.
+		// With forwarding, unroutable packets get an ICMP error at once instead of vanishing.
 		if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0o644); err != nil {
 			return none, err
 		}
@@ -97,8 +94,8 @@ func setupBridge(subnet netip.Prefix) error {
 	}
 	snoop := false
 	br := &netlink.Bridge{LinkAttrs: named(bridgeName), MulticastSnooping: &snoop}
-	// Else it has that of one of its ports, and another when that port goes: neighbours
-	// would send to the old one for a while.
+	// Otherwise the bridge uses a port's MAC address and changes it when that port is removed.
+	// Neighbours would keep sending to the old address for a while.
 	br.HardwareAddr = hardwareAddr(host(subnet, 1))
 	if err := netlink.LinkAdd(br); err != nil {
 		return fmt.Errorf("add %s: %w", bridgeName, err)
@@ -123,7 +120,7 @@ func linkUp(name string) error {
 	return netlink.LinkSetUp(l)
 }
 
-// hardwareAddr belongs to an address for ever.
+// hardwareAddr derives a fixed MAC address from an IP address.
 func hardwareAddr(a netip.Addr) net.HardwareAddr {
 	return append(net.HardwareAddr{0x02, 0x6d}, a.AsSlice()...)
 }
@@ -132,8 +129,8 @@ func address(a netip.Addr, subnet netip.Prefix) *netlink.Addr {
 	return &netlink.Addr{IPNet: &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(subnet.Bits(), 32)}}
 }
 
-// removeBridge lets go of the bridge's namespace; the kernel removes it with
-// all that is in it when the last process has left.
+// removeBridge unmounts the bridge's namespace. The kernel removes it and its contents when its
+// last process has exited.
 func (c *Cluster) removeBridge() error {
 	file := c.bridgeFile()
 	for {
@@ -165,8 +162,8 @@ func (c *Cluster) bridge() (*netlink.Handle, error) {
 	return h, nil
 }
 
-// plug connects the network namespace of a process to the bridge: port is
-// the name on the bridge's side, eth0 the one inside.
+// plug connects a process's network namespace to the bridge. The interface is named port on the
+// bridge's side and eth0 inside.
 func (c *Cluster) plug(port string, addr netip.Addr, subnet netip.Prefix, pid int, link linkState) error {
 	if err := c.unplug(port); err != nil {
 		return err
@@ -176,7 +173,7 @@ func (c *Cluster) plug(port string, addr netip.Addr, subnet netip.Prefix, pid in
 		return err
 	}
 	defer br.Close()
-	master, err := br.LinkByName(nearBridge(port)) // is there while the node is delayed
+	master, err := br.LinkByName(nearBridge(port)) // exists while the node is delayed
 	if errors.As(err, new(netlink.LinkNotFoundError)) {
 		master, err = br.LinkByName(bridgeName)
 	}
@@ -205,9 +202,8 @@ func (c *Cluster) plug(port string, addr netip.Addr, subnet netip.Prefix, pid in
 	return nil
 }
 
-// configureLink sets up the links inside, as far as there is a network. The
-// default route leads to the bridge's namespace, where it ends. It may be
-// called again when that has changed.
+// configureLink configures the interfaces inside the namespace according to link. The default route
+// points to the bridge's namespace, which has no uplink. Call it again when link changes.
 func configureLink(addr netip.Addr, subnet netip.Prefix, pid int, link linkState) error {
 	ns, err := netns.GetFromPid(pid)
 	if err != nil {
@@ -233,7 +229,7 @@ func configureLink(addr netip.Addr, subnet netip.Prefix, pid int, link linkState
 	route := &netlink.Route{LinkIndex: eth.Attrs().Index, Gw: host(subnet, 1).AsSlice()}
 	switch link {
 	case linkBare:
-		err := h.AddrDel(eth, address(addr, subnet)) // its routes go with it
+		err := h.AddrDel(eth, address(addr, subnet)) // this also removes its routes
 		if errors.Is(err, unix.EADDRNOTAVAIL) {
 			return nil
 		}
@@ -244,8 +240,7 @@ func configureLink(addr netip.Addr, subnet netip.Prefix, pid int, link linkState
 	return errors.Join(h.AddrReplace(eth, address(addr, subnet)), h.RouteReplace(route))
 }
 
-// unplug removes a port of the bridge, and so the link inside, if it is
-// there.
+// unplug removes a bridge port, if it exists, and with it the interface inside the node.
 func (c *Cluster) unplug(port string) error {
 	br, err := c.bridge()
 	if errors.Is(err, fs.ErrNotExist) {
@@ -262,7 +257,7 @@ func (c *Cluster) unplug(port string) error {
 	if err != nil {
 		return fmt.Errorf("unplug %s: %w", port, err)
 	}
-	// Down first: what the dying node still sends goes nowhere.
+	// Set it down first, to drop anything that the dying node still sends.
 	if err := br.LinkSetDown(l); err != nil {
 		return fmt.Errorf("unplug %s: %w", port, err)
 	}

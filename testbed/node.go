@@ -21,8 +21,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Boot of a node: its cgroups, its init in new namespaces, its link. The
-// init waits for its configuration until it is on record.
+// boot creates a node's cgroups, its init in new namespaces, and its link. The init gets its
+// configuration only after it has been recorded in the state.
 func (c *Cluster) boot(ctx context.Context, s *state, n *nodeState) error {
 	dir := c.path("nodes", n.Name)
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -56,7 +56,7 @@ func (c *Cluster) boot(ctx context.Context, s *state, n *nodeState) error {
 		return err
 	}
 	for _, h := range hs {
-		// The node's root is an inner node from here on.
+		// From here on, the node's root cgroup is an inner cgroup.
 		if h.V2 {
 			if err := delegate(h.node(s.ID, n.Name)); err != nil {
 				return fmt.Errorf("boot %s: %w", n.Name, err)
@@ -86,9 +86,8 @@ func (c *Cluster) boot(ctx context.Context, s *state, n *nodeState) error {
 	return nil
 }
 
-// spawnInit starts the init of a node in new namespaces and in the root of
-// its cgroups, which thereby is the root of its cgroup namespace, and returns
-// the pipes to and from it.
+// spawnInit starts a node's init in new namespaces and returns the pipes to and from it. It starts
+// in the node's root cgroup, which so becomes the root of its cgroup namespace.
 func (c *Cluster) spawnInit(s *state, n *nodeState, dir string) (in, out *os.File, err error) {
 	logFile, err := os.OpenFile(filepath.Join(dir, "init.log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
@@ -136,14 +135,14 @@ func (c *Cluster) spawnInit(s *state, n *nodeState, dir string) (in, out *os.Fil
 	return inW, outR, nil
 }
 
-// machineID is the node's for ever, like that of an installed system.
+// machineID returns the node's permanent machine ID.
 func machineID(cluster, node string) string {
 	sum := sha256.Sum256([]byte(cluster + "/" + node))
 	return hex.EncodeToString(sum[:16])
 }
 
-// etcFiles are the files in /etc that name the machines of the cluster. The
-// resolver is the bridge, where nobody answers: names from outside fail fast.
+// etcFiles returns the files in /etc that name the cluster's machines. The resolver is the bridge,
+// which runs no DNS server, so external lookups fail fast.
 func (c *Cluster) etcFiles(s *state) map[string]string {
 	var hosts strings.Builder
 	hosts.WriteString("127.0.0.1 localhost\n::1 localhost ip6-localhost\n")
@@ -168,7 +167,7 @@ func (c *Cluster) startDaemon(s *state, n *nodeState, env ...string) error {
 	}
 	defer func() { _ = logFile.Close() }()
 	argv := slices.Concat(s.Daemon, []string{"--data-dir", dataDir, "--node-name", n.Name})
-	if n.Link != linkBare { // which has no such address
+	if n.Link != linkBare { // a bare node does not have this address
 		argv = append(argv, "--node-ip", n.Addr.String())
 	}
 	argv = append(argv, n.Args...)
@@ -179,7 +178,7 @@ func (c *Cluster) startDaemon(s *state, n *nodeState, env ...string) error {
 	return nil
 }
 
-// UseDaemon has the next starts of daemons run another command, before the flags.
+// UseDaemon replaces the daemon's command for future starts. The flags are appended to it.
 func (c *Cluster) UseDaemon(argv ...string) error {
 	return c.locked(func(s *state) error {
 		s.Daemon = argv
@@ -194,17 +193,17 @@ const (
 	kubeconfig  = dataDir + "/kubeconfig"
 )
 
-// path is where commands are looked for on the node.
+// path returns the node's PATH.
 func (n *nodeState) path() string { return filepath.Join(binDir, n.Version) + ":" + machinePath }
 
-// env is the environment on the node: nothing of the caller's, lest a
-// proxy or a kubeconfig of the machine leak in.
+// env returns the node's environment. It inherits nothing, so the host's proxy or kubeconfig cannot
+// leak in.
 func (n *nodeState) env() []string {
 	return []string{"PATH=" + n.path(), "HOME=/root", "LANG=C.UTF-8", "KUBECACHEDIR=/var/cache/kubectl"}
 }
 
-// WaitReady returns when the daemon of the node has said that it is ready
-// and the node check agrees; or with an error when the daemon ends first.
+// WaitReady waits until the node's daemon has reported ready and the node check passes. It fails if
+// the daemon exits first.
 func (c *Cluster) WaitReady(ctx context.Context, node string) error {
 	s, err := c.load()
 	if err != nil {

@@ -19,17 +19,15 @@ import (
 // drop frames between ports.
 const cutTable = "testbed-cut"
 
-// Cut drops every frame between a node of one set and a node of the other,
-// in both directions, beside cuts made before: those of open connections and
-// of tunnels as well. It returns when that is in effect and verified. Nodes
-// that are off stay cut when they start.
+// Cut partitions two sets of nodes, in addition to earlier partitions. It drops every frame between
+// them in both directions, including those of open connections and tunnels. It returns when the
+// partition is verified. It also applies to nodes that start later.
 func (c *Cluster) Cut(ctx context.Context, a, b []string) error {
 	return c.cut(ctx, a, b, false)
 }
 
-// CutOneWay drops what the nodes of one set send to those of the other, and
-// not what they are sent. ARP passes, lest the cut become one in both
-// directions as soon as an address has to be looked up.
+// CutOneWay drops the frames from one set of nodes to another, but not the reverse. ARP is allowed;
+// otherwise the next address lookup would block both directions.
 func (c *Cluster) CutOneWay(ctx context.Context, from, to []string) error {
 	return c.cut(ctx, from, to, true)
 }
@@ -62,8 +60,7 @@ func (c *Cluster) cut(ctx context.Context, a, b []string, oneWay bool) error {
 	})
 }
 
-// Lose drops a percentage, drawn at random, of the frames that nodes exchange with others;
-// none for zero.
+// Lose drops a random percentage of the frames to and from the nodes. Zero ends the loss.
 func (c *Cluster) Lose(_ context.Context, percent int, nodes ...string) error {
 	if percent < 0 || percent > 100 {
 		return fmt.Errorf("lose %d percent: 0 to 100 are possible", percent)
@@ -85,8 +82,8 @@ func (c *Cluster) Lose(_ context.Context, percent int, nodes ...string) error {
 	})
 }
 
-// Heal undoes all cuts, losses and delays. It returns when every pair of running nodes that
-// was cut reaches each other again.
+// Heal removes all partitions, losses and delays. It waits until every partitioned pair of running
+// nodes is connected again.
 func (c *Cluster) Heal(ctx context.Context) error {
 	return c.locked(func(s *state) error {
 		for _, n := range s.Nodes {
@@ -117,7 +114,7 @@ func (c *Cluster) applyCuts(s *state) error {
 	if err != nil {
 		return fmt.Errorf("apply cuts: %w", err)
 	}
-	// Adding first makes the delete hold whether or not the table is there.
+	// Add the table first, so that the delete succeeds even if it did not exist.
 	table := conn.AddTable(&nftables.Table{Name: cutTable, Family: nftables.TableFamilyBridge})
 	conn.DelTable(table)
 	if len(s.Cuts)+len(s.Loss) > 0 {
@@ -143,7 +140,7 @@ func (c *Cluster) applyCuts(s *state) error {
 	return nil
 }
 
-// rules drop frames between the ports that nodes have as they are and while delayed.
+// rules returns the rules that drop frames between the pair's ports, with and without a delay.
 func (p cutPair) rules() (all [][]expr.Any) {
 	for _, a := range []string{p.A, farTap(p.A)} {
 		for _, b := range []string{p.B, farTap(p.B)} {
@@ -167,7 +164,7 @@ func dropBetween(from, to string) []expr.Any {
 	}
 }
 
-// dropSome drops so many of 100 frames that pass a node's port.
+// dropSome drops a percentage of the frames on a node's port.
 func dropSome(port expr.MetaKey, node string, percent int) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: port, Register: 1},
@@ -192,9 +189,8 @@ func ifname(s string) []byte {
 	return b
 }
 
-// verify probes each pair, where both nodes are on and plugged in, until it
-// finds what is wanted. A connection needs both directions, so that a cut one
-// way shows as well.
+// verify probes each pair of nodes that are on and plugged in, until the result equals connected. A
+// connection needs both directions, so it also detects one-way partitions.
 func (c *Cluster) verify(ctx context.Context, s *state, pairs []cutPair, connected bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -217,8 +213,8 @@ func (c *Cluster) verify(ctx context.Context, s *state, pairs []cutPair, connect
 	return g.Wait()
 }
 
-// probe reports whether a TCP segment from the network of pid to a closed
-// port of addr is answered, if only with a refusal.
+// probe reports whether a closed TCP port of addr responds, even with a reset, to the network
+// namespace of pid.
 func probe(pid int, addr netip.Addr, timeout time.Duration) (bool, error) {
 	return inNetns(fmt.Sprintf("/proc/%d/ns/net", pid), func() (bool, error) {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)

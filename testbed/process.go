@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// process names one process for ever: the kernel reuses pids, but never a
-// pid together with a start time within one boot.
+// process identifies one process. The kernel reuses pids, but a pid and a start time are unique
+// within one boot.
 type process struct {
 	PID   int    `json:"pid"`
 	Start uint64 `json:"start"` // clock ticks since boot, field 22 of /proc/PID/stat
@@ -48,8 +48,8 @@ func identify(pid int) (process, error) {
 	return process{PID: pid, Start: start}, nil
 }
 
-// open returns a pidfd of p, or an error wrapping os.ErrProcessDone when p
-// is gone or its pid belongs to another process by now.
+// open returns a pidfd for p. The error wraps os.ErrProcessDone if p is gone or its pid has been
+// reused.
 func (p process) open() (*os.File, error) {
 	if p.PID <= 0 {
 		return nil, os.ErrProcessDone
@@ -70,8 +70,8 @@ func (p process) open() (*os.File, error) {
 	return f, nil
 }
 
-// alive reports whether p runs and has not begun to exit. After reboot(2) a node's
-// init stays in its exit for as long as a process of the node is frozen.
+// alive reports whether p is running and has not begun to exit. After reboot(2), a node's init
+// cannot finish exiting while any process of the node is frozen.
 func (p process) alive() bool {
 	f, err := p.open()
 	if err != nil {
@@ -87,15 +87,15 @@ func (p process) alive() bool {
 	return err == nil && flags&exiting == 0
 }
 
-// exited waits up to d for the process behind a pidfd to be dead.
+// exited waits up to d for the process of a pidfd to exit.
 func exited(pidfd *os.File, d time.Duration) bool {
 	fds := []unix.PollFd{{Fd: int32(pidfd.Fd()), Events: unix.POLLIN}}
 	n, err := unix.Poll(fds, int(d.Milliseconds()))
 	return err == nil && n == 1
 }
 
-// waitExit blocks until the process behind a pidfd is dead or ctx is done,
-// and collects it when it is our child.
+// waitExit blocks until the process of a pidfd has exited or ctx is done. It reaps the process if
+// it is our child.
 func waitExit(ctx context.Context, pidfd *os.File, pid int) error {
 	for !exited(pidfd, 100*time.Millisecond) {
 		if err := ctx.Err(); err != nil {
@@ -106,12 +106,12 @@ func waitExit(ctx context.Context, pidfd *os.File, pid int) error {
 	return nil
 }
 
-// killAndWait sends SIGKILL to p and returns when it is dead. A process that
-// is gone already is no error.
+// killAndWait sends SIGKILL to p and waits for it to exit. A process that is already gone is not an
+// error.
 func (p process) killAndWait(ctx context.Context, thaw func() error) error {
 	f, err := p.open()
 	if errors.Is(err, os.ErrProcessDone) {
-		// A child that ended by itself still has to be collected.
+		// A child that has already exited must still be reaped.
 		if zombie, err := identify(p.PID); err == nil && zombie == p {
 			_, _ = unix.Wait4(p.PID, nil, unix.WNOHANG, nil)
 		}
@@ -132,8 +132,7 @@ func (p process) killAndWait(ctx context.Context, thaw func() error) error {
 	return waitExit(ctx, f, p.PID)
 }
 
-// hostPID finds the pid, in our pid namespace, of the process that the pid
-// namespace of init knows as nspid.
+// hostPID translates nspid from init's pid namespace to ours.
 func hostPID(init process, nspid int) (process, error) {
 	ns, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", init.PID))
 	if err != nil {
@@ -165,8 +164,7 @@ func hostPID(init process, nspid int) (process, error) {
 	return process{}, fmt.Errorf("find process %d of the node: %w", nspid, os.ErrProcessDone)
 }
 
-// bootID is the kernel's identity of this boot of the machine: pids, mounts
-// and cgroups of an earlier boot are gone.
+// bootID returns the host's boot ID. Pids, mounts and cgroups from an earlier boot no longer exist.
 func bootID() (string, error) {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {

@@ -17,9 +17,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// RegistryPush puts the image of a tar file, as BuildImage or docker save
-// write it, into a registry under repository:tag and returns the reference to
-// pull it by.
+// RegistryPush pushes a tar file from BuildImage or docker save to a registry as repository:tag,
+// and returns the image reference.
 func (c *Cluster) RegistryPush(ctx context.Context, registry, file, repository string) (string, error) {
 	all, err := c.Registries()
 	if err != nil {

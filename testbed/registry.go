@@ -34,8 +34,7 @@ import (
 
 const registryPort = 5000
 
-// registryHost is the name of the i-th registry, in /etc/hosts of every node
-// from its boot on.
+// registryHost returns the name of the i-th registry. It is in every node's /etc/hosts from boot.
 func registryHost(i int) string {
 	if i == 0 {
 		return "registry.testbed"
@@ -46,15 +45,15 @@ func registryHost(i int) string {
 // Registry is a running image registry and how to reach it.
 type Registry struct {
 	Name     string `json:"name"`
-	Host     string `json:"host"` // name and port, as image references have it
+	Host     string `json:"host"` // name and port, as in image references
 	Address  string `json:"address"`
-	CAFile   string `json:"caFile"` // on the machine
+	CAFile   string `json:"caFile"` // path on the host
 	Username string `json:"username"`
 	Password string `json:"password"`
-	Log      string `json:"log"` // a line for each request it took
+	Log      string `json:"log"` // has one line per request
 }
 
-// registryConfig is what the registry's process is told on its input.
+// registryConfig is sent to the registry's process on its standard input.
 type registryConfig struct {
 	Data     string `json:"data"`
 	Cert     []byte `json:"cert"`
@@ -63,9 +62,9 @@ type registryConfig struct {
 	Password string `json:"password"`
 }
 
-// RegistryUp starts a registry, with TLS by a CA of its own and a password,
-// in a network namespace of its own on the cluster's bridge. One of that name
-// that runs is returned as it is.
+// RegistryUp starts a registry in a separate network namespace on the cluster's bridge. It uses TLS
+// with its own CA and requires a password. If a registry of that name is running, it is returned
+// unchanged.
 func (c *Cluster) RegistryUp(ctx context.Context, name string) (Registry, error) {
 	var out Registry
 	err := c.locked(func(s *state) error {
@@ -240,7 +239,7 @@ func authenticated(cfg registryConfig, next http.Handler) http.Handler {
 	})
 }
 
-// issue makes a CA and a server certificate by it.
+// issue creates a CA and a server certificate signed by it.
 func issue(hostName string, addr netip.Addr) (ca, cert, key []byte, err error) {
 	caKey, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -13,13 +13,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bootConfig is what a node's init is told by the command that starts it.
+// bootConfig is sent to a node's init by the command that starts it.
 type bootConfig struct {
 	Name      string            `json:"name"`
-	Dir       string            `json:"dir"`            // of the node, on the machine
-	Disk      string            `json:"disk,omitempty"` // file of the disk for the daemon's data, if it has one
+	Dir       string            `json:"dir"`            // the node's directory on the host
+	Disk      string            `json:"disk,omitempty"` // image file of the separate data disk, if any
 	Bin       string            `json:"bin"`
-	Shared    string            `json:"shared"` // on the machine, see [SharedDir]
+	Shared    string            `json:"shared"` // path on the host, see [SharedDir]
 	MachineID string            `json:"machineID"`
 	Files     map[string]string `json:"files"` // under /etc: hosts, resolv.conf, …
 	Cgroups   []hierarchy       `json:"cgroups"`
@@ -33,13 +33,12 @@ const (
 	notifySock  = runDir + "/notify"
 )
 
-// diskDir is the root directory of a node, its disk: it outlives a crash.
+// diskDir returns the node's root directory. It survives a crash.
 func (b bootConfig) diskDir() string { return filepath.Join(b.Dir, "disk") }
 
-// mountRoot builds the node's file tree and makes it the root of this mount
-// namespace. The node's own disk holds /var, /tmp, /mnt, /srv and whatever is
-// made in /; /etc and /opt are the machine's with the node's changes laid
-// over them; /usr, /home and the rest are the machine's.
+// mountRoot builds the node's file tree and makes it the root of this mount namespace. /var, /tmp,
+// /mnt, /srv and new entries in / are on the node's disk. /etc and /opt are overlays on the host's
+// directories. /usr, /home and the rest are the host's.
 func mountRoot(b bootConfig) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
@@ -78,8 +77,8 @@ func mountRoot(b bootConfig) error {
 	return nil
 }
 
-// bindMachine puts the machine's top-level directories into the node, but
-// for those a node has of its own.
+// bindMachine bind-mounts the host's top-level directories into the node, except for the node's
+// private ones.
 func bindMachine(disk string) error {
 	own := []string{"proc", "sys", "dev", "run", "tmp", "var", "etc", "opt", "mnt", "media", "srv", "lost+found"}
 	entries, err := os.ReadDir("/")
@@ -119,9 +118,8 @@ func bind(from, to string, flags uintptr) error {
 	return nil
 }
 
-// mountOverlay lays the node's own changes over /name of the machine. When
-// the node's directory is itself below /name the kernel refuses that, and
-// the node starts with an empty one.
+// mountOverlay mounts an overlay on the host's /name. The kernel refuses that if the node's
+// directory is itself below /name; the node then gets an empty directory.
 func mountOverlay(b bootConfig, name string) error {
 	lower, to := "/"+name, filepath.Join(b.diskDir(), name)
 	if err := os.MkdirAll(to, 0o755); err != nil {
@@ -136,8 +134,8 @@ func mountOverlay(b bootConfig, name string) error {
 			return err
 		}
 	}
-	// Short relative names: the directory may hold characters that mean
-	// something in mount options.
+	// Use short relative paths, because the full path may contain characters that are special in
+	// mount options.
 	wd, err := os.Getwd()
 	if err != nil {
 		return err
@@ -187,7 +185,7 @@ func mountDev(disk string) error {
 	} {
 		to := filepath.Join(dev, m.dir)
 		if _, err := os.Stat(to); err != nil {
-			continue // the machine has none either
+			continue // the host lacks it too
 		}
 		if err := unix.Mount(m.fstype, to, m.fstype, 0, m.opts); err != nil {
 			return fmt.Errorf("mount /dev/%s: %w", m.dir, err)
@@ -219,8 +217,8 @@ func hideWatchdogs(dev string) error {
 	return nil
 }
 
-// mountKernel mounts proc, sysfs and, as the cgroup namespace shows them,
-// the cgroup hierarchies, laid out as on the machine.
+// mountKernel mounts proc, sysfs and the cgroup namespace's hierarchies, in the same layout as on
+// the host.
 func mountKernel(disk string, b bootConfig) error {
 	proc, sys := filepath.Join(disk, "proc"), filepath.Join(disk, "sys")
 	if err := unix.Mount("proc", proc, "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
@@ -253,7 +251,7 @@ func mountKernel(disk string, b bootConfig) error {
 			return err
 		}
 	}
-	// Joined controllers have links in their own names: cpu -> cpu,cpuacct.
+	// Co-mounted controllers have a symlink each: cpu -> cpu,cpuacct.
 	entries, err := os.ReadDir("/sys/fs/cgroup")
 	if err != nil {
 		return err
@@ -297,7 +295,7 @@ func mountRun(disk string, b bootConfig) error {
 	return bind(b.Bin, filepath.Join(disk, binDir), 0)
 }
 
-// pivot makes disk the root and drops the machine's tree.
+// pivot makes disk the root and detaches the host's tree.
 func pivot(disk string) error {
 	if err := os.Chdir(disk); err != nil {
 		return err
@@ -311,8 +309,8 @@ func pivot(disk string) error {
 	return os.Chdir("/")
 }
 
-// writeIdentity gives the node a name and a machine id for good, and a boot
-// id for this boot: kubelet tells a reboot by the last.
+// writeIdentity gives the node a permanent name and machine ID, and a new boot ID. The kubelet
+// detects reboots by the boot ID.
 func writeIdentity(b bootConfig) error {
 	if err := unix.Sethostname([]byte(b.Name)); err != nil {
 		return fmt.Errorf("set hostname: %w", err)
@@ -321,7 +319,7 @@ func writeIdentity(b bootConfig) error {
 	maps.Copy(files, b.Files)
 	for name, content := range files {
 		path := filepath.Join("/etc", name)
-		// resolv.conf is often a link into the machine's /run.
+		// resolv.conf is often a symlink into the host's /run.
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}

@@ -5,8 +5,8 @@ import (
 	"path/filepath"
 )
 
-// SharedDir is where all nodes of a cluster see the same directory. It stands for
-// storage on a network of its own: cuts do not affect it.
+// SharedDir is a directory that all nodes of a cluster share. It simulates storage on a separate
+// network, so partitions do not affect it.
 const SharedDir = "/mnt/shared"
 
 // Shared returns the path on this machine of a file in [SharedDir].

@@ -9,10 +9,9 @@ import (
 	"path/filepath"
 )
 
-// Snapshot copies the store of a node that is off, and returns what puts the copy
-// back once it is off again, as a hypervisor does that leads a whole disk back:
-// files and directories that are still there stay the same ones. The copy is kept
-// beside the node's disk.
+// Snapshot copies the store of a node that is off. It returns a function that restores the copy;
+// the node must be off then too. Like a hypervisor's disk rollback, the restore keeps the inodes of
+// files and directories that still exist. The copy is stored next to the node's disk.
 func (c *Cluster) Snapshot(ctx context.Context, node string) (putBack func(context.Context) error, err error) {
 	store, kept := c.File(node, "var/lib/moot/store"), c.path("nodes", node, "snapshot")
 	err = c.whileOff(ctx, node, func() error {
@@ -41,7 +40,7 @@ func (c *Cluster) whileOff(ctx context.Context, node string, do func() error) er
 	})
 }
 
-// restoreInPlace gives dir the files that from has.
+// restoreInPlace makes the files in dir equal to those in from.
 func restoreInPlace(dir, from string) error {
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {

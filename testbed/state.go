@@ -13,29 +13,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrNoCluster says that the directory holds no cluster.
+// ErrNoCluster means that the directory contains no cluster.
 var ErrNoCluster = errors.New("no cluster here: run testbed up first")
 
 const stateVersion = 2
 
-// state is all a command needs to know about a cluster, as kept in
-// <dir>/state.json. What a field names is created after the field is on disk
-// and removed before the field goes.
+// state is the content of <dir>/state.json: everything a command needs to know about a cluster. A
+// resource is recorded on disk before it is created, and removed before its record.
 type state struct {
 	Version    int               `json:"version"`
 	ID         string            `json:"id"`     // names our cgroups
-	BootID     string            `json:"bootID"` // of the machine
+	BootID     string            `json:"bootID"` // of the host
 	Bin        string            `json:"bin"`    // first on PATH inside nodes
 	Daemon     []string          `json:"daemon"` // argv prefix of the daemon
 	Subnet     netip.Prefix      `json:"subnet"`
 	Standalone bool              `json:"standalone,omitempty"` // the daemons do not know each other
 	Sysctls    map[string]string `json:"sysctls"`              // as they were before up
-	Cgroups    []string          `json:"cgroups,omitempty"`    // controllers the root did not delegate then
+	Cgroups    []string          `json:"cgroups,omitempty"`    // controllers that the root did not delegate before up
 	Nodes      []*nodeState      `json:"nodes"`
 	Registries []*registryState  `json:"registries,omitempty"`
 	Machines   []*machineState   `json:"machines,omitempty"`
 	Cuts       []cutPair         `json:"cuts,omitempty"`
-	Loss       map[string]int    `json:"loss,omitempty"` // percent of a node's frames that get lost
+	Loss       map[string]int    `json:"loss,omitempty"` // percentage of each node's frames to drop
 }
 
 // nodeState is one node. Init is zero while the node is without power.
@@ -44,25 +43,25 @@ type nodeState struct {
 	Addr    netip.Addr  `json:"addr"`
 	Init    process     `json:"init"`
 	Args    []string    `json:"args,omitempty"`    // of the daemon
-	Version string      `json:"version,omitempty"` // directory of its programs, see Install
+	Version string      `json:"version,omitempty"` // directory of its binaries, see Install
 	Member  bool        `json:"member"`            // has been ready once: need not join again
 	Paused  bool        `json:"paused,omitempty"`
 	Link    linkState   `json:"link,omitempty"`
-	Disk    *diskState  `json:"disk,omitempty"` // nil: a directory of this machine
+	Disk    *diskState  `json:"disk,omitempty"` // nil: a directory on the host
 	Delay   *delayState `json:"delay,omitempty"`
 	Boots   int         `json:"boots"`
 }
 
-// linkState is what a node has of a network.
+// linkState is the state of a node's network connection.
 type linkState string
 
 const (
 	linkUpState   linkState = ""          // cable in, address and default route set
-	linkUnplugged linkState = "unplugged" // no carrier; the address stays, as a fixed one does
-	linkBare      linkState = "bare"      // no carrier, no address, no route: a machine that asked and got none
+	linkUnplugged linkState = "unplugged" // no carrier; keeps its address, like a static one
+	linkBare      linkState = "bare"      // no carrier, address or route, as if DHCP had failed
 )
 
-// registryState is one image registry, a machine of its own on the bridge.
+// registryState is one image registry, a separate machine on the bridge.
 type registryState struct {
 	Name     string     `json:"name"`
 	Addr     netip.Addr `json:"addr"`
@@ -71,15 +70,15 @@ type registryState struct {
 	Password string     `json:"password"`
 }
 
-// machineState is one machine on the bridge that is no node.
+// machineState is one machine on the bridge that is not a node.
 type machineState struct {
 	Name    string     `json:"name"`
 	Addr    netip.Addr `json:"addr"`
 	Process process    `json:"process"`
 }
 
-// cutPair is one pair of nodes that do not hear each other, A < B; or, one
-// way, B that does not hear A.
+// cutPair is a pair of partitioned nodes, with A < B. In a one-way partition, B receives nothing
+// from A.
 type cutPair struct {
 	A      string `json:"a"`
 	B      string `json:"b"`
@@ -114,7 +113,7 @@ func (s *state) valid() error {
 	return nil
 }
 
-// addCut records the pair once, whichever way round unless it is one way.
+// addCut records a pair once. The order matters only if it is one-way.
 func (s *state) addCut(a, b string, oneWay bool) {
 	p := cutPair{A: min(a, b), B: max(a, b)}
 	if oneWay {
@@ -161,8 +160,8 @@ func (c *Cluster) save(s *state) error {
 	return nil
 }
 
-// writeFileAtomic replaces path so that a reader, or a crash, sees the old
-// bytes or the new ones and nothing between.
+// writeFileAtomic replaces path atomically: it has either the old or the new content, even after a
+// crash.
 func writeFileAtomic(path string, b []byte, mode os.FileMode) error {
 	tmp, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+"-*")
 	if err != nil {
@@ -179,9 +178,8 @@ func writeFileAtomic(path string, b []byte, mode os.FileMode) error {
 	return err
 }
 
-// lockFile takes an exclusive lock and returns its release. The lock goes
-// with the process, however that ends. With remove the file goes as well, so
-// that nothing is left behind.
+// lockFile takes an exclusive lock on a file. The lock is released when the process exits, however
+// that happens. The holder may also remove the file on release, to leave nothing behind.
 func lockFile(path string) (*fileLock, error) {
 	for {
 		f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|unix.O_CLOEXEC, 0o600)
@@ -195,8 +193,7 @@ func lockFile(path string) (*fileLock, error) {
 			}
 			return nil, fmt.Errorf("lock %s: %w", path, err)
 		}
-		// The holder before us may have removed the file: then this lock
-		// guards nothing.
+		// The previous holder may have removed the file, and then this lock protects nothing.
 		var held, named unix.Stat_t
 		if unix.Fstat(int(f.Fd()), &held) == nil && unix.Stat(path, &named) == nil && held.Ino == named.Ino {
 			return &fileLock{f: f}, nil
@@ -215,8 +212,7 @@ func (l *fileLock) removeAndRelease() error {
 	return err
 }
 
-// locked runs fn with the state while no other command can change it. fn
-// saves what it changes.
+// locked runs fn on the state under the cluster lock. fn must save its changes.
 func (c *Cluster) locked(fn func(*state) error) error {
 	if _, err := os.Stat(c.path("state.json")); errors.Is(err, fs.ErrNotExist) {
 		return ErrNoCluster

@@ -23,10 +23,10 @@ type NodeStatus struct {
 	Address string `json:"address"`
 	Power   string `json:"power"`
 	Link    string `json:"link,omitempty"` // unplugged or bare, when it has no network
-	// PID of the daemon on the machine, 0 when it does not run.
+	// PID is the daemon's pid on the host, or 0 if it is not running.
 	PID     int       `json:"pid,omitempty"`
 	Ready   bool      `json:"ready"`
-	Text    string    `json:"text,omitempty"` // what the daemon says of itself
+	Text    string    `json:"text,omitempty"` // the daemon's own status text
 	Exit    string    `json:"exit,omitempty"` // how it ended
 	Started time.Time `json:"started,omitzero"`
 	Boots   int       `json:"boots"`
@@ -34,18 +34,18 @@ type NodeStatus struct {
 	Log     string    `json:"log"`
 }
 
-// Status is a cluster.
+// Status is the status of a cluster.
 type Status struct {
 	Dir        string         `json:"dir"`
 	ID         string         `json:"id"`
 	Nodes      []NodeStatus   `json:"nodes"`
 	Registries []Registry     `json:"registries,omitempty"`
 	Cuts       [][2]string    `json:"cuts,omitempty"`
-	OneWay     [][2]string    `json:"oneWayCuts,omitempty"` // the second does not hear the first
+	OneWay     [][2]string    `json:"oneWayCuts,omitempty"` // the second receives nothing from the first
 	Loss       map[string]int `json:"loss,omitempty"`       // percent of a node's packets
 }
 
-// Status looks at every node.
+// Status returns the status of every node.
 func (c *Cluster) Status(_ context.Context) (Status, error) {
 	s, err := c.load()
 	if err != nil {
@@ -91,8 +91,8 @@ func (c *Cluster) nodeStatus(n *nodeState) NodeStatus {
 	return st
 }
 
-// Logs writes what the daemon of a node has printed, over all its starts;
-// with follow it goes on until ctx is done.
+// Logs writes the output of a node's daemon, from all its runs. With follow, it continues until ctx
+// is done.
 func (c *Cluster) Logs(ctx context.Context, node string, w io.Writer, follow bool) error {
 	s, err := c.load()
 	if err != nil {

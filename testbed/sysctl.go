@@ -10,9 +10,9 @@ import (
 	"strings"
 )
 
-// hostSysctls are the settings that nodes change though they belong to the
-// whole machine: kubelet's, kube-proxy's where the kernel lets it, and the
-// inotify limit that Up raises because every node counts against one user.
+// hostSysctls lists the host-wide settings that nodes change: the kubelet's, kube-proxy's where the
+// kernel allows it, and the inotify limit. Up raises that limit because all nodes count against one
+// user.
 func hostSysctls() []string {
 	return []string{
 		"vm.overcommit_memory", "vm.panic_on_oom",
@@ -25,8 +25,8 @@ func hostSysctls() []string {
 
 const minInotifyInstances = 8192
 
-// sysctlFile keeps the machine's settings from before the first of several
-// clusters on it, and which clusters there are.
+// sysctlFile records the clusters on this host and the host's settings from before the first of
+// them.
 const (
 	sysctlDir  = "/run/moot-testbed"
 	sysctlFile = "sysctls.json"
@@ -58,9 +58,8 @@ func readSysctls() (map[string]string, error) {
 	return values, nil
 }
 
-// saveSysctls registers a cluster and returns the settings from before the
-// first one, sysctls and what the root cgroup delegates: with another cluster
-// up, today's are not the machine's own.
+// saveSysctls registers a cluster. It returns the sysctls and the root cgroup's delegation from
+// before the first cluster, because another running cluster may have changed the current values.
 func saveSysctls(id, dir, boot string) (before map[string]string, cgroups []string, err error) {
 	err = withSysctlRecord(boot, func(r *sysctlRecord) error {
 		if len(r.Clusters) == 0 {
@@ -80,8 +79,7 @@ func saveSysctls(id, dir, boot string) (before map[string]string, cgroups []stri
 	return before, cgroups, err
 }
 
-// restoreSysctls forgets a cluster and, with the last, puts the settings
-// back.
+// restoreSysctls unregisters a cluster and restores the settings if it was the last one.
 func restoreSysctls(id, boot string, before map[string]string, cgroups []string) error {
 	return withSysctlRecord(boot, func(r *sysctlRecord) error {
 		delete(r.Clusters, id)
@@ -147,8 +145,8 @@ func withSysctlRecord(boot string, fn func(*sysctlRecord) error) error {
 	return errors.Join(ferr, err)
 }
 
-// removeRecord removes the file and what a killed process had not renamed to it
-// yet. The caller holds the lock.
+// removeRecord removes the file and any temporary files left by a killed process. The caller holds
+// the lock.
 func removeRecord(file string) error {
 	files, err := filepath.Glob(filepath.Join(filepath.Dir(file), "."+filepath.Base(file)+"-*"))
 	errs := []error{err}

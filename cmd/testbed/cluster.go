@@ -131,7 +131,7 @@ machine's files. Input, output, signals and the exit status are passed through.`
 	}
 }
 
-// passThrough runs a command elsewhere as if it ran here.
+// passThrough runs a command on a node or machine as if it ran locally.
 func passThrough(ctx context.Context, argv []string, run func(context.Context, testbed.Command) (int, error)) error {
 	wd, err := os.Getwd()
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/mootkube/moot/testbed/leak"
 )
 
-// build makes the command, and beside it a daemon that never gets ready.
+// build builds the command and a daemon that never becomes ready.
 func build(t *testing.T) (testbed, dir string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -41,7 +41,7 @@ func build(t *testing.T) (testbed, dir string) {
 	return testbed, dir
 }
 
-// waitStatus calls status until it says text.
+// waitStatus calls status until its output contains text.
 func waitStatus(t *testing.T, testbed, dir, text string) {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -60,7 +60,7 @@ func waitStatus(t *testing.T, testbed, dir, text string) {
 	}
 }
 
-// Whenever up is killed, down leaves nothing.
+// down leaves nothing behind, no matter when up was killed.
 func TestDownAfterUpWasKilled(t *testing.T) {
 	testbed, dir := build(t)
 	before, err := leak.Take()
@@ -72,7 +72,7 @@ func TestDownAfterUpWasKilled(t *testing.T) {
 		if err := up.Start(); err != nil {
 			t.Fatal(err)
 		}
-		// A moment in its course, not a wait for anything.
+		// This picks a moment to kill it; it does not wait for a condition.
 		<-time.After(delay)
 		if err := up.Process.Kill(); err != nil {
 			t.Fatal(err)
@@ -91,7 +91,7 @@ func TestDownAfterUpWasKilled(t *testing.T) {
 	}
 }
 
-// exec is a faithful pipe, and --dir may stand anywhere before the dashes.
+// exec behaves like a local command, and --dir may appear anywhere before the dashes.
 func TestExec(t *testing.T) {
 	testbed, dir := build(t)
 	up := exec.CommandContext(t.Context(), testbed, "up", "--dir", dir, "--daemon", "idle")
@@ -112,7 +112,7 @@ func TestExec(t *testing.T) {
 			t.Errorf("%v: %v, %q, %q", args, err, out.String(), errOut.String())
 		}
 	}
-	// A signal reaches the command, whose status comes back.
+	// A signal reaches the command, and its exit status is returned.
 	cmd := exec.CommandContext(t.Context(), testbed, "exec", "--dir", dir, "n1", "--", "sh", "-c", `trap 'echo bye; exit 9' TERM; echo on; while :; do sleep 0.05; done`)
 	pipe, err := cmd.StdoutPipe()
 	if err != nil {
@@ -134,7 +134,7 @@ func TestExec(t *testing.T) {
 	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != 9 {
 		t.Errorf("after SIGTERM: %v", err)
 	}
-	// A command outside has another address than the nodes.
+	// An outside command has a different address from the nodes.
 	cmd = exec.CommandContext(t.Context(), testbed, "outside", "--dir", dir, "--", "sh", "-c", "ip route get 10.77.0.11; exit 7")
 	if out, err := cmd.Output(); cmd.ProcessState.ExitCode() != 7 || !strings.Contains(string(out), "src 10.77.0.240") {
 		t.Errorf("outside: %q, %v", out, err)

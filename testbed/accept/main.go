@@ -107,14 +107,14 @@ func newRoot() *cobra.Command {
 	return cmd
 }
 
-// trial is one line of what is accepted.
+// trial is one acceptance test.
 type trial struct {
 	name, about string
 	run         func(context.Context, *scenario.Bed, settings) error
-	nodes       []int // how many it wants, one run for each, whatever is set; nil: any
+	nodes       []int // required cluster sizes, one run each, overriding the flag; nil: any
 }
 
-// daemonFlags are those that a scenario wants.
+// daemonFlags returns the daemon flags that a scenario needs.
 func daemonFlags(name string) []string {
 	if strings.HasPrefix(name, "once-") {
 		return onceFlags(name)
@@ -185,7 +185,7 @@ func (set settings) run(ctx context.Context, name string) error {
 	return nil
 }
 
-// try runs a scenario with as many nodes as are set.
+// try runs a scenario with the configured number of nodes.
 func (set settings) try(ctx context.Context, t trial) error {
 	bin, err := filepath.Abs(set.bin)
 	if err != nil {
@@ -298,7 +298,7 @@ func joinTrial(ctx context.Context, b *scenario.Bed, set settings) error {
 	return b.Join(ctx, set.objects, 5000, set.rounds)
 }
 
-// deadNode is what goes when the leader does not.
+// deadNode is the case in which a follower fails instead of the leader.
 const deadNode = "node"
 
 func failoverTrial(ctx context.Context, b *scenario.Bed, set settings) error {
@@ -347,7 +347,7 @@ func imagesTrial(ctx context.Context, b *scenario.Bed, _ settings) error { retur
 
 func cloudTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Cloud(ctx) }
 
-// dropBound is generous: the figure is printed beside the promise.
+// dropBound is generous. The measured time is printed next to the promised one.
 const dropBound = 10 * time.Second
 
 func dropTrial(ctx context.Context, b *scenario.Bed, _ settings) error {

@@ -20,7 +20,7 @@ func onceFlags(name string) []string {
 	return flags
 }
 
-// onceLogs is where a failed run-once scenario keeps its logs. Each run has its own place.
+// onceLogs returns the log directory for a failed run-once scenario. Each run has a separate one.
 func (set settings) onceLogs(name string) string {
 	return filepath.Join(cmp.Or(set.logs, filepath.Join(set.bin, "logs")), fmt.Sprintf("%s-%d", name, os.Getpid()))
 }

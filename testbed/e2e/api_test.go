@@ -39,7 +39,7 @@ spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080
 			return err
 		})
 	}
-	// Not http://web/: in its pod a name is the pod's own first.
+	// Not http://web/, because inside the pod that name resolves to the pod itself.
 	get("http://outside/", " from web")
 	get("http://web."+s.name+".svc.cluster.local/", " from web")
 	get("http://"+s.field("service/web", ".spec.clusterIP")+"/", " from web")
@@ -56,11 +56,11 @@ spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080
 		}
 		return nil
 	})
-	// No such name: an answer, not a silence.
+	// An unknown name gets a response, not a timeout.
 	if out, err := s.try("", "exec", "web", "-c", "web", "--", "/web", "get", "http://no-such-service."+s.name+".svc.cluster.local/"); err == nil || !strings.Contains(out, "no such host") {
 		t.Errorf("a name that is not there: %v: %s", err, out)
 	}
-	// The API server, by the Service and the pod's own account.
+	// Reach the API server through its Service, with the pod's service account.
 	token := s.kubectl("exec", "web", "-c", "web", "--", "/web", "cat", "/var/run/secrets/kubernetes.io/serviceaccount/token")
 	out := shell(t, "curl -sS --cacert /var/lib/moot/pki/ca.crt -o /dev/null -w '%{http_code}' -H 'Authorization: Bearer "+token+"' https://10.43.0.1/api 2>&1 || true")
 	if !strings.HasSuffix(out, "200") {
@@ -220,7 +220,7 @@ func (s *space) serverPod(service, kind string) (ca string) {
 	return ca
 }
 
-// The API server reaches a pod behind a Service, and heeds it.
+// The API server calls a webhook pod behind a Service and obeys it.
 func TestWebhooks(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)
@@ -268,7 +268,7 @@ webhooks:
 		return nil
 	})
 	contains(t, "the webhook's log", s.kubectl("logs", "hook"), `review of "bad": false`, `review of "good": true`)
-	// Without its pod nothing gets past a webhook that must not fail.
+	// Without its pod, a webhook that fails closed rejects everything.
 	s.kubectl("delete", "pod", "hook")
 	if out, err := s.try("", "create", "configmap", "late"); err == nil {
 		t.Errorf("taken without the webhook: %s", out)

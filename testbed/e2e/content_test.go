@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// What a pod is given: variables, files, mounts, and the order its
-// containers start in.
+// A pod gets its variables, files and mounts, and its containers start in order.
 func TestPodContent(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)
@@ -154,8 +153,7 @@ spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 	s.answers("http://"+ip+"/", "hello from web")
 }
 
-// Requests and limits reach the kernel, in the hierarchy that this machine
-// has, below the node's own root.
+// Requests and limits are applied in this host's cgroup hierarchy, below the node's root.
 func TestResources(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)
@@ -191,7 +189,7 @@ spec:
 	for pod, class := range map[string]string{"guaranteed": "Guaranteed", "burstable": "Burstable", "besteffort": "BestEffort"} {
 		equal(t, "class of "+pod, s.field("pod/"+pod, ".status.qosClass"), class)
 	}
-	// The pod's cgroup holds the container's: v1 and v2 name the file apart.
+	// The pod's cgroup contains the container's. The file has different names in v1 and v2.
 	uid := s.field("pod/guaranteed", ".metadata.uid")
 	find := `d=$(find /sys/fs/cgroup -type d -path '*kubepods*%s*' -not -path '*/pod%s/*' 2>/dev/null); for i in $d; do cat $i/%s $i/%s 2>/dev/null; done; true`
 	equal(t, "memory limit in the kernel",

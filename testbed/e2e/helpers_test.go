@@ -13,14 +13,12 @@ import (
 	"time"
 )
 
-// patience bounds every wait. On a starved machine things take long; a test
-// that needs all of it has failed.
+// patience bounds every wait. It is long because an overloaded machine is slow.
 const patience = 3 * time.Minute
 
 func suiteDir() string { return os.Getenv("MOOT_E2E_DIR") }
 
-// testbed runs bin/testbed on the shared cluster and fails the test if it
-// fails.
+// runBed runs bin/testbed on the shared cluster and fails the test if it fails.
 func runBed(t *testing.T, args ...string) string {
 	t.Helper()
 	out, err := bed(t.Context(), suiteDir(), "", args...)
@@ -50,7 +48,7 @@ func shell(t *testing.T, line string) string {
 	return out
 }
 
-// exitStatus is the status behind an error of tryOn.
+// exitStatus extracts the exit status from an error of tryOn.
 func exitStatus(err error) int {
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
 		return exit.ExitCode()
@@ -58,18 +56,18 @@ func exitStatus(err error) int {
 	return -1
 }
 
-// space is a namespace of a test's own.
+// space is a test's private namespace.
 type space struct {
 	*testing.T
 	name string
 }
 
-// newSpace creates a namespace for the test, to be deleted after it; when
-// the test has failed, what was in it is printed first.
+// newSpace creates a namespace that is deleted after the test. If the test fails, its contents are
+// printed first.
 func newSpace(t *testing.T) *space {
 	t.Helper()
 	name := regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(t.Name()), "-")
-	// The number sets a second run of the test apart, as long as it is short.
+	// The short number distinguishes repeated runs of the test.
 	name = fmt.Sprintf("%s-%d", strings.TrimPrefix(name, "test"), time.Now().UnixMilli()%1e6)
 	s := &space{T: t, name: name}
 	s.must("", "kubectl", "create", "namespace", s.name)
@@ -88,7 +86,7 @@ func newSpace(t *testing.T) *space {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-	// Pods are refused until the controller has made the account.
+	// Pods are refused until the controller has created the service account.
 	s.eventually("the default service account", func() error {
 		_, err := s.try("", "get", "serviceaccount", "default")
 		return err
@@ -171,12 +169,12 @@ func eventually(t *testing.T, what string, try func() error) {
 	}
 }
 
-// curl asks a URL from the node.
+// curl requests a URL from the node.
 func curl(ctx context.Context, url string, args ...string) (string, error) {
 	return tryOn(ctx, "", append([]string{"curl", "-sSf", "--max-time", "5", url}, args...)...)
 }
 
-// answers waits until a URL, asked from the node, answers with text in it.
+// answers waits until a request from the node to a URL returns a body that contains text.
 func (s *space) answers(url, text string) {
 	s.Helper()
 	s.eventually(url, func() error {

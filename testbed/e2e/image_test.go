@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// An image that came through a pipe runs by its digest, without a registry, and
-// stays until it is removed by hand.
+// An image imported through a pipe runs by its digest, without a registry, and stays until it is
+// explicitly removed.
 func TestImageWithoutRegistry(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)

@@ -24,7 +24,7 @@ import (
 	"github.com/mootkube/moot/testbed/leak"
 )
 
-// Images of the web app, the same but for the tag.
+// Images of the web app that differ only in their tags.
 const (
 	image  = "moot.example/web:v1"
 	image2 = "moot.example/web:v2"
@@ -89,9 +89,8 @@ func suite(m *testing.M) (code int, err error) {
 	return code, nil
 }
 
-// guard starts a process that outlives this one, if only for a moment: when
-// we are gone without a word, by ctrl-C, a time limit or a panic, it takes the
-// cluster down.
+// guard starts a process that removes the cluster if this process dies from Ctrl+C, a timeout or a
+// panic.
 func guard(dir string) (release func(), err error) {
 	ours, theirs, err := os.Pipe()
 	if err != nil {
@@ -110,10 +109,10 @@ func guard(dir string) (release func(), err error) {
 	}, ours.Close()
 }
 
-// end takes the cluster down and looks for what it left.
+// end removes the cluster and checks for leftovers.
 func end(dir string, before leak.Snapshot) error {
 	ctx := context.Background()
-	for range 2 { // down may be repeated
+	for range 2 { // down is idempotent
 		if out, err := bed(ctx, dir, "", "down"); err != nil {
 			return fmt.Errorf("%w\n%s", err, out)
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// A policy decides who reaches a pod, also for a pod that asks as soon as it starts.
+// A policy controls who reaches a pod, even for a client that connects as soon as it starts.
 func TestNetworkPolicy(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)
@@ -57,7 +57,7 @@ spec: {podSelector: {matchLabels: {silent: "yes"}}, policyTypes: [Egress]}
 `)
 	s.kubectl("label", "pod", "client", "asks=web")
 	s.eventually("an answer to who is let in", ask)
-	// Both may be answered by their labels; one may not ask.
+	// This pod's labels allow ingress too, but its egress is denied.
 	s.apply(`
 apiVersion: v1
 kind: Pod
@@ -67,7 +67,7 @@ spec: {restartPolicy: Never, containers: [{name: web, image: $IMAGE, command: [/
 	s.wait("jsonpath={.status.phase}=Failed", "pod/silent")
 }
 
-// A policy holds without the daemon and without the host's firewall rules.
+// A policy stays enforced without the daemon and without the host's firewall rules.
 func TestNetworkPolicyOutlivesTheDaemon(t *testing.T) {
 	s := newSpace(t)
 	r := s.run()
@@ -81,7 +81,8 @@ spec:
 `)
 	s.wait("condition=Ready", "pod/client")
 	reports := "http://" + s.field("pod/client", ".status.podIP") + ":8080/"
-	// answered reports whether any of the tries since the last call, at least ten, was answered.
+	// answered reports whether any request since the last call was answered. It covers at least ten
+	// requests.
 	answered := func() bool {
 		s.eventually("ten tries", func() error {
 			text, err := curl(t.Context(), reports+"peek")

@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// A daemon that cannot run says so in a line for each reason, with what to
-// do, and nobody else is hurt. Not parallel: it looks at the shared node after.
+// A daemon that cannot run prints one line per reason, with advice, and does not affect others. The
+// test is not parallel, because it checks the shared node afterwards.
 func TestRefusals(t *testing.T) {
 	before := nodeStatus(t)
 	for name, c := range map[string]struct {
 		argv []string
-		want []string // in what it says
+		want []string // in its output
 	}{
 		"second daemon": {[]string{"moot", "up", "--node-ip", "10.77.0.11"}, []string{"/var/lib/moot"}},
 		"busy port": {
@@ -48,7 +48,7 @@ func TestRefusals(t *testing.T) {
 	equal(t, "its readiness", after.Ready, true)
 }
 
-// spare is a cluster of a test's own.
+// spare is a test's private cluster.
 type spare struct {
 	*testing.T
 	dir string
@@ -87,8 +87,7 @@ func (s *spare) on(line string) string {
 	return s.bed("exec", node, "--", "sh", "-c", line)
 }
 
-// A damaged store is refused in words; with its files put right nothing is
-// lost.
+// A damaged store is refused with a clear message. Once its files are repaired, nothing is lost.
 func TestDamagedStore(t *testing.T) {
 	s := newSpare(t)
 	s.on("kubectl create configmap before --from-literal=word=kept")
@@ -110,7 +109,7 @@ func TestDamagedStore(t *testing.T) {
 	equal(t, "after repair", s.on("kubectl get configmap before -o jsonpath={.data.word}"), "kept")
 }
 
-// With the disk full, writes fail in words and what was acknowledged stays.
+// With a full disk, writes fail with a clear message and acknowledged writes are kept.
 func TestFullDisk(t *testing.T) {
 	s := newSpare(t)
 	s.bed("kill", node)

@@ -12,13 +12,13 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// An image pushed to a registry with TLS and a password is pulled and runs;
-// with a wrong password, or none, it is not; a mirror is asked first.
+// An image in a registry with TLS and a password is pulled and runs. With a wrong or missing
+// password the pull fails. A mirror is tried first.
 func TestPullFromRegistry(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)
 	reg := decode[testbed.Registry](t, runBed(t, "registry", "up"))
-	// Of this run alone: no node has it yet.
+	// The tag is unique to this run, so no node has the image yet.
 	tag := fmt.Sprint(time.Now().UnixNano())
 	ref := s.push("registry", "shop/app:"+tag, "pulled")
 	s.trust(reg.Host, reg, reg.Host, "")
@@ -67,7 +67,7 @@ spec:
 	contains(t, "the mirror's log", readFile(t, mirror.Log), "GET /v2/far/app/manifests/")
 }
 
-// push makes an image that no other test has and pushes it.
+// push builds and pushes an image that no other test uses.
 func (s *space) push(registry, repository, user string) string {
 	s.Helper()
 	tar := filepath.Join(s.TempDir(), user+".tar")
@@ -75,8 +75,7 @@ func (s *space) push(registry, repository, user string) string {
 	return strings.TrimSpace(runBed(s.T, "registry", "push", "--name", registry, tar, repository))
 }
 
-// trust writes what containerd reads about a registry: where to go for it,
-// by whose certificates.
+// trust writes containerd's configuration for a registry: its endpoint and CA certificate.
 func (s *space) trust(name string, r testbed.Registry, host, authorization string) {
 	s.Helper()
 	dir := "/etc/moot/certs.d/" + name

@@ -47,7 +47,7 @@ func TestLogsExecAttachCopy(t *testing.T) {
 	got := s.must("a line\n", "kubectl", "-n", s.name, "exec", "-i", "web", "-c", "web", "--", "/web", "read")
 	equal(t, "exec with input", got, "got a line")
 
-	// Attach has the container's own input; what it prints is in the log.
+	// Attach writes to the container's standard input. Its output appears in the log.
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	if out, err := tryOn(ctx, "attached\n", "timeout", "20", "kubectl", "-n", s.name, "attach", "-i", "web", "-c", "reader"); err != nil && exitStatus(err) != 124 {
@@ -134,7 +134,7 @@ func (s *space) follow(argv ...string) <-chan string {
 	return lines
 }
 
-// line waits for a line with text in it.
+// line waits for a line that contains text.
 func (s *space) line(lines <-chan string, text string) {
 	s.Helper()
 	deadline := time.After(patience)

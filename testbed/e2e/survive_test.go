@@ -11,7 +11,7 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// Not parallel: these stop the daemon under everybody.
+// These tests are not parallel, because they stop the shared daemon.
 
 func nodeStatus(t *testing.T) testbed.NodeStatus {
 	t.Helper()
@@ -50,7 +50,7 @@ type running struct {
 	pod, uid, podIP, serviceIP, process, container string
 }
 
-// run deploys one replica and says what runs.
+// run deploys one replica and returns a description of it.
 func (s *space) run() running {
 	s.Helper()
 	s.apply(strings.ReplaceAll(deployment, "replicas: 2", "replicas: 1"))
@@ -68,7 +68,7 @@ func (s *space) run() running {
 	return r
 }
 
-// same checks that what ran runs on, untouched.
+// same checks that the replica still runs undisturbed.
 func (s *space) same(r running) {
 	s.Helper()
 	equal(s.T, "process", s.containerProcess(r.uid), r.process)
@@ -85,7 +85,7 @@ func (s *space) same(r running) {
 	s.answers("http://"+r.podIP+":8080/", "hello from "+r.pod)
 }
 
-// lock takes a Lease, and says what there is of it.
+// lock acquires a Lease and returns a description of it.
 func (s *space) lock() string {
 	s.Helper()
 	s.apply(`
@@ -122,7 +122,7 @@ func TestDaemonKilled(t *testing.T) {
 	equal(t, "its uid", s.field("configmap/last", ".metadata.uid"), uid)
 	equal(t, "the lock", s.locked(), lock)
 	s.same(r)
-	// The pod is still kept: what ends in it comes back.
+	// The pod is still managed: a container that exits is restarted.
 	_, _ = curl(t.Context(), "http://"+r.podIP+":8080/exit?s=1")
 	s.eventually("a restart", func() error {
 		if n := s.field("pod/"+r.pod, ".status.containerStatuses[0].restartCount"); n != "1" {
@@ -197,7 +197,7 @@ spec:
 	}
 }
 
-// A frozen node goes on where it was.
+// A frozen node continues where it stopped.
 func TestPause(t *testing.T) {
 	s := newSpace(t)
 	r := s.run()

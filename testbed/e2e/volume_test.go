@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// A claim is bound when its first pod comes, outlives that pod, and its files
-// go with it.
+// A claim is bound when its first pod appears and outlives that pod. Its files are deleted with it.
 func TestPersistentVolumeClaim(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)
@@ -61,8 +60,8 @@ spec:
 	})
 }
 
-// A class may bind its claims before there is a pod, a claim that no node can serve
-// is told why, and data goes with a volume that is deleted before its claim.
+// A class may bind its claims before a pod exists. A claim that no node can serve gets an
+// explanation. A volume that is deleted before its claim loses its data.
 func TestImmediateVolume(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)

@@ -30,7 +30,8 @@ spec:
   ports: [{port: 80, targetPort: 8080}]
 `
 
-// The main job: deployed with kubectl, serving, healing, rolled out and back.
+// The main use case: a Deployment is created with kubectl, serves, heals, and is rolled out and
+// back.
 func TestDeployment(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)
@@ -179,7 +180,7 @@ spec:
 	s.kubectl("create", "job", "now", "--from=cronjob/often")
 	s.wait("condition=Complete", "job/now")
 	s.eventually("the cron job's own job", func() error {
-		// The job made by hand counts as the cron job's too, but for its name.
+		// The manually created Job also belongs to the CronJob, so tell them apart by name.
 		if out := s.kubectl("get", "jobs", "-o", "name"); !strings.Contains(out, "job.batch/often-") {
 			return fmt.Errorf("has not run: %s", out)
 		}

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Op is what a call asks for.
+// Op is the operation of a call.
 type Op string
 
 // Operations on an object. Update and Delete require a version.
@@ -16,7 +16,7 @@ const (
 	Delete Op = "delete"
 )
 
-// Outcome is what became of a call.
+// Outcome is the result of a call.
 type Outcome string
 
 const (
@@ -25,16 +25,14 @@ const (
 	// Rejected is a call that the object's state did not allow: a conflict, an
 	// object that exists already, or one that does not exist.
 	Rejected Outcome = "rejected"
-	// Unknown is a call without an answer, or with one that does not say whether
-	// it was carried out.
+	// Unknown is a call without a response, or whose response does not show whether it was applied.
 	Unknown Outcome = "unknown"
 )
 
-// Call is one request of a client and its result. Times are those of one
-// monotonic clock for all clients.
+// Call is one request of a client and its result. All clients' times come from one monotonic clock.
 type Call struct {
 	Client int
-	Node   string // whose API was asked
+	Node   string // the node that received the request
 	Key    string // the object
 	Op     Op
 	// Base is the resourceVersion that an update or a delete requires.
@@ -70,11 +68,11 @@ func (c Call) String() string {
 	return fmt.Sprintf("%s: %s: %s", c.Node, what, result)
 }
 
-// Violation is something that a single etcd would not have answered.
+// Violation is a response that a single etcd could not have given.
 type Violation struct {
-	Rule string // what was violated, the same words for all of a kind
+	Rule string // the violated rule; the same text for all violations of it
 	Key  string
-	Text string // what was seen
+	Text string // what was observed
 
 	drawing *drawing
 }

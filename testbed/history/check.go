@@ -12,7 +12,7 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// Linearizable is the rule that CheckObjects holds.
+// Linearizable is the rule that CheckObjects checks.
 const Linearizable = "not linearizable"
 
 // model is an object for porcupine. Each operation's input is a Call with its result.
@@ -34,15 +34,15 @@ func (v Violation) Draw(w io.Writer) error {
 	return porcupine.Visualize(model, v.drawing.info, w)
 }
 
-// CheckObjects looks for an order of the calls to each object that explains all
-// of their results. It takes no longer than the limit, and no longer than a tenth
-// of it for one object, and lists those that it gave up as undecided: they may be
-// fine or not. An object should have some hundred calls, of few clients at a time.
+// CheckObjects searches for an order of the calls to each object that explains all their results.
+// It takes at most limit in total, and a tenth of that per object. Objects that time out are listed
+// as undecided; they may or may not be correct. An object should have a few hundred calls, from few
+// concurrent clients.
 func CheckObjects(calls []Call, limit time.Duration) (violations []Violation, undecided []string) {
 	byKey := map[string][]Call{}
 	for _, c := range calls {
 		if c.Op == Get && c.Outcome == Unknown {
-			continue // says nothing
+			continue // carries no information
 		}
 		byKey[c.Key] = append(byKey[c.Key], c)
 	}
@@ -64,8 +64,8 @@ func CheckObjects(calls []Call, limit time.Duration) (violations []Violation, un
 	return violations, undecided
 }
 
-// operations gives each call without an answer a client of its own, for its
-// client goes on while it is open.
+// operations assigns a separate client ID to each call without a response, because its real client
+// continues while the call is open.
 func operations(calls []Call) []porcupine.Operation {
 	var last time.Duration
 	clients := 0
@@ -85,9 +85,9 @@ func operations(calls []Call) []porcupine.Operation {
 	return append(ops, porcupine.Operation{ClientId: clients, Input: Call{Op: end}, Call: int64(last) + 1, Return: int64(last) + 2})
 }
 
-// explain names the call at which the longest order found came to its end.
+// explain names the call at which the longest order found ends.
 func explain(ops []porcupine.Operation, info porcupine.LinearizationInfo) string {
-	// Of several, always the same.
+	// Break ties deterministically.
 	longest := slices.MinFunc(append(info.PartialLinearizations()[0], nil), func(a, b []int) int {
 		return cmp.Or(cmp.Compare(len(b), len(a)), slices.Compare(a, b))
 	})

@@ -6,11 +6,11 @@ import (
 	"slices"
 )
 
-// CounterSum is the rule that CheckCounters holds.
+// CounterSum is the rule that CheckCounters checks.
 const CounterSum = "increments lost or repeated"
 
-// CheckCounters compares the last numbers of counters, which began at zero, with the
-// updates to them, each of which added one.
+// CheckCounters compares the counters' final values with their updates. Counters start at zero, and
+// each update adds one.
 func CheckCounters(calls []Call, last map[string]int) []Violation {
 	type count struct{ acknowledged, unknown int }
 	counts := map[string]count{}

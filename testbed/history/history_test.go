@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// call makes a call to the object "x" by a client through the node of its number.
+// call returns a call to the object "x" by a client, through the node with the same number.
 func call(client int, start, end time.Duration, op Op, base uint64, value string, outcome Outcome, version uint64) Call {
 	return Call{Client: client, Node: []string{"n1", "n2", "n3"}[client], Key: "x", Op: op, Base: base, Value: value, Version: version, Start: start, End: end, Outcome: outcome}
 }
@@ -64,7 +64,7 @@ func TestCheckObjects(t *testing.T) {
 	}
 }
 
-// A check that runs out of time says so.
+// A check that times out reports the object as undecided.
 func TestUndecided(t *testing.T) {
 	var calls []Call
 	for i := range 40 { // all at once: any order may be the right one

@@ -7,25 +7,24 @@ import (
 	"time"
 )
 
-// OneHolder is the rule that CheckLeases holds.
+// OneHolder is the rule that CheckLeases checks.
 const OneHolder = "held by two clients"
 
-// hold is the time for which a client may rely on a Lease.
+// hold is the period during which a client may rely on a Lease.
 type hold struct {
 	client      int
 	key         string
 	from, until time.Duration
 }
 
-// CheckLeases looks for Leases that two clients held at the same time. A client
-// holds one from its first acknowledged write until the deadline after it began the
-// last one. Clients do not release a Lease: client-go, when it could not renew in
-// time, may then release that of the next holder.
+// CheckLeases looks for Leases that two clients held at the same time. A client holds a Lease from
+// its first acknowledged write until deadline after the start of its last one. Clients must not
+// release a Lease: after a late renewal, client-go may release the next holder's Lease.
 func CheckLeases(calls []Call, deadline time.Duration) []Violation {
 	holds := holdsOf(calls, deadline)
 	slices.SortFunc(holds, func(a, b hold) int { return cmp.Or(cmp.Compare(a.key, b.key), cmp.Compare(a.from, b.from)) })
 	var out []Violation
-	var longest hold // of this key's, the one that ends last
+	var longest hold // this key's hold that ends last
 	for _, h := range holds {
 		if h.key == longest.key && h.client != longest.client && h.from < longest.until {
 			out = append(out, Violation{Rule: OneHolder, Key: h.key, Text: fmt.Sprintf(

@@ -2,16 +2,16 @@ package history
 
 import "fmt"
 
-// end is a call that the check adds after all answers. Calls of unknown outcome
-// that had no visible effect are placed behind it.
+// end is a call that the check adds after all responses. Calls with an unknown outcome and no
+// visible effect are ordered after it.
 const end Op = "end"
 
 // object is the state of one object in the model.
 type object struct {
 	exists bool
 	value  string
-	// version is the last resourceVersion that a client was told. The object has
-	// it if known; otherwise it has a higher one.
+	// version is the last resourceVersion returned to a client. If known is set, it is the object's
+	// version; otherwise the object has a higher one.
 	version uint64
 	known   bool
 	ended   bool
@@ -48,8 +48,8 @@ func (o object) read(c Call) (bool, object) {
 	return fits, o
 }
 
-// write is the state after a write that is carried out, of yet unknown version,
-// and whether the state before allows it.
+// write returns the state after an applied write whose version is still unknown, and whether the
+// previous state allows the write.
 func (o object) write(c Call) (next object, allowed bool) {
 	next = object{exists: c.Op != Delete, version: o.version, ended: o.ended}
 	if next.exists {

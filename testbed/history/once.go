@@ -21,15 +21,15 @@ func (r Run) String() string {
 	return fmt.Sprintf("%s on %s (pod %s) from %.2f to %.2f", r.Identity, r.Node, r.UID, r.Started.Seconds(), r.Last.Seconds())
 }
 
-// Pause is a time in which all processes of a node stood still.
+// Pause is a period during which all processes of a node were frozen.
 type Pause struct {
 	Node     string
 	From, To time.Duration
 }
 
-// CheckOnce returns an error if two runs of an identity overlap. The only exception is
-// a run on a paused node, during the pause and for grace after it. Longest is how long
-// after a pause such an overlap lasted at most.
+// CheckOnce returns an error if two runs of an identity overlap. The only exception is a run on a
+// paused node, during the pause and for grace after it. It also returns the longest time that such
+// an overlap lasted after a pause.
 func CheckOnce(runs []Run, pauses []Pause, grace time.Duration) (longest time.Duration, err error) {
 	pauses = slices.SortedFunc(slices.Values(pauses), func(a, b Pause) int { return cmp.Compare(a.From, b.From) })
 	for i, a := range runs {

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// store carries out calls one after the other, as a single etcd does.
+// store applies calls sequentially, like a single etcd.
 type store struct {
 	version uint64
-	objects map[string]Call // the last write of each that exists
+	objects map[string]Call // the last write of each existing object
 	events  []Event
 }
 
@@ -51,8 +51,8 @@ type request struct {
 	at time.Duration
 }
 
-// randomHistory lets clients ask a store at the same time. Some of their writes
-// get no answer: these are carried out late, or never.
+// randomHistory simulates concurrent clients of a store. Some writes get no response; these are
+// applied late or never.
 func randomHistory(rnd *rand.Rand, clients, each int) ([]Call, *store) {
 	s := &store{version: 100, objects: map[string]Call{}}
 	var queue []request
@@ -65,7 +65,7 @@ func randomHistory(rnd *rand.Rand, clients, each int) ([]Call, *store) {
 			queue = append(queue, request{Call{Client: client, Node: fmt.Sprint("n", client), Key: fmt.Sprint("k", rnd.IntN(3)), Start: start, End: at}, reached})
 		}
 	}
-	known := map[string]Call{} // by client and key: what it was told last
+	known := map[string]Call{} // by client and key: the last response
 	var calls []Call
 	for n := 0; len(queue) > 0; n++ {
 		i := 0
@@ -109,7 +109,7 @@ func randomHistory(rnd *rand.Rand, clients, each int) ([]Call, *store) {
 	return calls, s
 }
 
-// What a single store answers passes, whatever overlaps; one wrong answer fails.
+// Any history from a single store passes, however its calls overlap. One wrong response fails.
 func TestRandomHistories(t *testing.T) {
 	mutations := map[string]func(*rand.Rand, []Call) ([]Call, bool){
 		"a second winner": secondWinner, "a stale read": staleRead, "a false conflict": falseConflict, "a lost write": lostWrite,
@@ -142,7 +142,7 @@ func TestRandomHistories(t *testing.T) {
 	}
 }
 
-// pick draws one of the calls that fit.
+// pick returns a random matching call.
 func pick(rnd *rand.Rand, calls []Call, fits func(Call) bool) (int, bool) {
 	var all []int
 	for i, c := range calls {
@@ -167,7 +167,7 @@ func secondWinner(rnd *rand.Rand, calls []Call) ([]Call, bool) {
 	return append(calls, second), true
 }
 
-// staleRead adds a read of what was overwritten before the read began.
+// staleRead adds a read of a value that was overwritten before the read began.
 func staleRead(rnd *rand.Rand, calls []Call) ([]Call, bool) {
 	i, ok := pick(rnd, calls, func(c Call) bool { return c.Op == Update && c.Outcome == OK })
 	if !ok {
@@ -214,7 +214,7 @@ func lostWrite(rnd *rand.Rand, calls []Call) ([]Call, bool) {
 	return slices.Delete(calls, i, i+1), true
 }
 
-// A watch that is cut, repeated or shuffled at one place is found out.
+// A watch with missing, repeated or reordered events at one place is detected.
 func TestRandomWatches(t *testing.T) {
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 1))

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Rules that CheckWatches holds.
+// Rules that CheckWatches checks.
 const (
 	VersionBack    = "resourceVersion went back"
 	ChangeRepeated = "change told again"
@@ -14,7 +14,7 @@ const (
 	OtherVersion   = "another resourceVersion than the writer's"
 )
 
-// Event is what a watch told.
+// Event is a watch event.
 type Event struct {
 	Node string
 	Key  string
@@ -33,29 +33,26 @@ func (e Event) String() string {
 	return fmt.Sprintf("%s told %q, version %d", e.Node, e.Value, e.Version)
 }
 
-// Watch is what a client saw that listed all objects once and watched from there,
-// on one node after the other.
+// Watch is what one client saw: one list of all objects, followed by watches on successive nodes.
 type Watch struct {
 	Client int
 	// Listed is when the list was complete, and Version its resourceVersion.
 	Listed  time.Duration
 	Version uint64
-	// Values are those of the objects in the list.
+	// Values are the values of the listed objects.
 	Values []string
 	Events []Event
-	// Complete says that the watch went on until it had told a change that was
-	// made after all calls.
+	// Complete means that the watch continued until it delivered a change made after all calls.
 	Complete bool
 }
 
-// change names a write by its value, which no other write has.
+// change identifies a write by its unique value.
 type change struct {
 	value   string
 	deleted bool
 }
 
-// CheckWatches compares what watches told with the calls that wrote. Each write
-// must have a value of its own.
+// CheckWatches compares watch events with the writes. Each write must have a unique value.
 func CheckWatches(watches []Watch, calls []Call) []Violation {
 	writes := map[change]Call{}
 	for _, c := range calls {
@@ -105,7 +102,7 @@ func (w Watch) check(writes map[change]Call) (out []Violation) {
 	return out
 }
 
-// missed lists the acknowledged writes that began after the list and were not told.
+// missed lists the acknowledged writes that began after the list and were not delivered.
 func (w Watch) missed(calls []Call) (out []Violation) {
 	seen := map[change]bool{}
 	for _, e := range w.Events {

@@ -9,14 +9,14 @@ import (
 	"github.com/mootkube/moot/testbed/scenario"
 )
 
-// clients are outside of the cluster and ask the web service all the time.
+// clients send requests to the web service continuously, from outside the cluster.
 type clients struct {
 	crowd *caller.Crowd
 
 	mu             sync.Mutex
 	served, failed int
-	lastAnswer     time.Time // when the request began that was answered last
-	lastFailure    time.Time // the same of the one that failed last
+	lastAnswer     time.Time // start of the last answered request
+	lastFailure    time.Time // start of the last failed request
 }
 
 func newClients(b *scenario.Bed) (c *clients, err error) {
@@ -25,7 +25,7 @@ func newClients(b *scenario.Bed) (c *clients, err error) {
 	return c, err
 }
 
-// run asks until ctx ends.
+// run sends requests until ctx ends.
 func (c *clients) run(ctx context.Context) { c.crowd.Run(ctx) }
 
 func (c *clients) count(began time.Time, _ caller.Answer, err error) {
@@ -53,8 +53,8 @@ func (c *clients) take() (served, failed int) {
 	return served, failed
 }
 
-// latest returns when the requests began that were answered and that failed last, zero if
-// there was none.
+// latest returns the start times of the last answered and the last failed request, or zero if there
+// was none.
 func (c *clients) latest() (answer, failure time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

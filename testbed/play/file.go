@@ -31,12 +31,12 @@ const suffix = ".yaml"
 
 var commit = regexp.MustCompile(`^[0-9a-f]{7,40}$`)
 
-// script is a scenario as its file has it: what happens, and what must hold.
+// script is the content of a scenario file: its steps and conditions.
 type script struct {
 	About   string `yaml:"about"`
 	Nodes   int    `yaml:"nodes"`
-	Disk    size   `yaml:"disk"`    // of each node's own; 0: none
-	Version string `yaml:"version"` // a commit, whose programs nodes run at first; empty: those under test
+	Disk    size   `yaml:"disk"`    // separate disk of each node; 0: none
+	Version string `yaml:"version"` // the commit that nodes run at first; empty: the version under test
 	Steps   []step `yaml:"steps"`
 }
 
@@ -52,31 +52,31 @@ func (s *size) UnmarshalYAML(n *yaml.Node) error {
 	return nil
 }
 
-// step is one thing that happens.
+// step is one action with its conditions.
 type step struct {
-	action   string // what is done
-	object   string // to what
+	action   string // the action's name
+	object   string // its argument
 	on       string // run: the nodes on which a command runs
 	says     string // run: what its output must contain
-	text     string // how the story tells it
-	optional bool   // left out when there is no such node
+	text     string // the text in the story
+	optional bool   // skipped if there is no such node
 
 	by     time.Duration // delay: how much longer packets take
-	writes int           // slow: how many a second a disk takes
+	writes int           // slow: disk writes per second
 
-	then  []promise // what must come true
-	stays []promise // what must not cease to be true
+	then  []promise // conditions that must become true
+	stays []promise // conditions that must stay true
 	line  int
 }
 
-// promise is a condition and a time: within which it comes true, or for which it holds.
+// promise is a condition with a duration: either its deadline or how long it must stay true.
 type promise struct {
 	text string
 	time time.Duration
 	condition
 }
 
-// scenarioNames lists the scenarios that this program brings along.
+// scenarioNames lists the built-in scenarios.
 func scenarioNames() []string {
 	files, err := fs.Glob(included, "scenarios/*"+suffix)
 	if err != nil {
@@ -111,7 +111,7 @@ func parseScript(data []byte) (*script, error) {
 	d := yaml.NewDecoder(bytes.NewReader(data))
 	d.KnownFields(true)
 	var s script
-	if err := d.Decode(&s); err != nil && !errors.Is(err, io.EOF) { // that is an empty file
+	if err := d.Decode(&s); err != nil && !errors.Is(err, io.EOF) { // io.EOF means an empty file
 		return nil, err
 	}
 	if len(s.Steps) == 0 {
@@ -137,8 +137,8 @@ func parseScript(data []byte) (*script, error) {
 	return &s, nil
 }
 
-// older is the directory of the version that nodes run at first, below that of the programs
-// under test; make builds it.
+// older returns the subdirectory of the binary directory with the version that nodes start with.
+// make builds it.
 func (s *script) older() string {
 	if s.Version == "" {
 		return ""
@@ -146,7 +146,7 @@ func (s *script) older() string {
 	return "older/" + s.Version
 }
 
-// possible reports what this machine lacks for the scenario.
+// possible returns an error if this host cannot run the scenario.
 func (s *script) possible(bin string) error {
 	if _, err := os.Stat(filepath.Join(bin, s.older())); err != nil && s.Version != "" {
 		return fmt.Errorf("version %s is not built: run make bin/%s first", s.Version, s.older())
@@ -166,7 +166,7 @@ func (s *script) possible(bin string) error {
 	return nil
 }
 
-// UnmarshalYAML reads a mapping of one action to its object, and of what belongs to it.
+// UnmarshalYAML reads a mapping with one action, its argument and its options.
 func (s *step) UnmarshalYAML(n *yaml.Node) error {
 	s.line = n.Line
 	if n.Kind == yaml.ScalarNode { // an action without an object, such as heal
@@ -192,7 +192,7 @@ func (s *step) UnmarshalYAML(n *yaml.Node) error {
 	return nil
 }
 
-// check refuses what cannot be done, before anything is.
+// check validates the step before anything runs.
 func (s *step) check() error {
 	a, ok := actions[s.action]
 	switch {
@@ -264,7 +264,7 @@ func (s *step) set(key, value *yaml.Node) error {
 	return err
 }
 
-// words reads text, or a list of it.
+// words reads a string or a list of strings.
 func words(n *yaml.Node) (string, error) {
 	switch n.Kind {
 	case yaml.ScalarNode:
@@ -283,7 +283,7 @@ func words(n *yaml.Node) (string, error) {
 	}
 }
 
-// promises reads conditions, alone, in a list, or each with a time.
+// promises reads one condition, a list of conditions, or conditions with durations.
 func promises(n *yaml.Node) ([]promise, error) {
 	var all []promise
 	add := func(what, within *yaml.Node) error {
@@ -338,5 +338,5 @@ func newPromise(what, within *yaml.Node) (promise, error) {
 	return p, nil
 }
 
-// keysOf lists what there is, for messages.
+// keysOf lists a map's sorted keys, for error messages.
 func keysOf[V any](m map[string]V) string { return strings.Join(slices.Sorted(maps.Keys(m)), ", ") }

@@ -41,16 +41,16 @@ import (
 )
 
 const (
-	momentEvery = 500 * time.Millisecond // on the page
-	roomForFive = 6 << 30                // bytes of memory that five nodes want
+	momentEvery = 500 * time.Millisecond // sampling interval of the page
+	roomForFive = 6 << 30                // bytes of memory that five nodes need
 	maxNodes    = 20
-	maxPods     = 100 // on each node's default of 110
+	maxPods     = 100 // below each node's default limit of 110
 	maxSteps    = 500 // a page keeps 1,000 events
 )
 
 func main() {
 	testbed.Reexec()
-	klog.SetLogger(logr.Discard()) // requests fail when nodes do, which the story tells
+	klog.SetLogger(logr.Discard()) // requests fail when nodes do; the story reports that
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	err := newRoot().ExecuteContext(ctx)
 	early := ctx.Err() != nil
@@ -73,7 +73,7 @@ type settings struct {
 	all, check, verbose     bool
 }
 
-// newRoot has the commands that testbed passes on.
+// newRoot returns the commands that testbed delegates to this binary.
 func newRoot() *cobra.Command {
 	root := &cobra.Command{Use: "testbed", SilenceUsage: true, SilenceErrors: true}
 	root.AddCommand(newRun(), newSoak())
@@ -166,7 +166,7 @@ Actions:
 	return strings.TrimSpace(b.String())
 }
 
-// fitting is how many nodes this machine can run well.
+// fitting returns how many nodes this host can run well.
 func fitting() int {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil || info.Totalram*uint64(info.Unit) < roomForFive || runtime.NumCPU() < 2 {
@@ -244,7 +244,7 @@ func (set settings) run(ctx context.Context, name string, script *script) error 
 	err = scenario.Run(ctx, o, func(ctx context.Context, b *scenario.Bed) error {
 		err := perform(ctx, b, story, script.Steps)
 		if ctx.Err() != nil {
-			err = nil // what failed then failed because of that
+			err = nil // the error was caused by the interruption
 		}
 		if err != nil {
 			story.add(dashboard.Fault, nil, "the scenario failed: %v", err)
@@ -267,7 +267,7 @@ func (set settings) run(ctx context.Context, name string, script *script) error 
 	return err
 }
 
-// title begins with a capital letter.
+// title capitalizes the first letter.
 func title(s string) string {
 	r, size := utf8.DecodeRuneInString(s)
 	return string(unicode.ToUpper(r)) + s[size:]
@@ -306,7 +306,7 @@ func perform(ctx context.Context, b *scenario.Bed, story *story, steps []step) e
 	return g.Wait()
 }
 
-// listen waits for browsers on this machine: the page is for no others.
+// listen listens for browsers. The page is only for this host.
 func listen(addr string) (net.Listener, error) {
 	host, _, err := net.SplitHostPort(addr)
 	if ip := net.ParseIP(host); err != nil || host != "localhost" && (ip == nil || !ip.IsLoopback()) {
@@ -319,7 +319,7 @@ func listen(addr string) (net.Listener, error) {
 	return l, nil
 }
 
-// teller is a screen where there is room for one.
+// teller returns a screen if the terminal is large enough, and plain lines otherwise.
 func (set settings) teller() teller {
 	out := int(os.Stdout.Fd())
 	columns, rows, err := term.GetSize(out)

@@ -16,16 +16,16 @@ import (
 	"github.com/mootkube/moot/testbed/scenario"
 )
 
-const patience = 3 * time.Minute // for a condition without a time, and for a command
+const patience = 3 * time.Minute // timeout for commands, and default for conditions
 
-// player has a cluster live through a script, and tells the story.
+// player runs a script against a cluster and records the story.
 type player struct {
 	bed          *scenario.Bed
 	clients      *clients
 	startClients func()
 	watcher      *watcher
 	story        *story
-	before       []nodeView        // as the cluster was when the step began
+	before       []nodeView        // the cluster's state when the step began
 	pods         map[string]string // the service's containers before nodes or links failed
 	wiped        map[string]bool   // nodes that have no image
 }
@@ -39,7 +39,7 @@ func (p *player) play(ctx context.Context, steps []step) error {
 	return nil
 }
 
-// step does one thing, and waits for what must hold then.
+// step runs one action and waits for its conditions.
 func (p *player) step(ctx context.Context, s step) error {
 	a := actions[s.action]
 	if s.action == "wait" {
@@ -51,7 +51,7 @@ func (p *player) step(ctx context.Context, s step) error {
 	}
 	switch {
 	case a.kind == dashboard.Change:
-		p.pods = nil // they may be others afterwards
+		p.pods = nil // the pods may change
 	case p.pods == nil:
 		p.pods = containers(p.before)
 	}
@@ -87,7 +87,7 @@ func (p *player) step(ctx context.Context, s step) error {
 	return nil
 }
 
-// about lists the nodes to which a step does something, or on which.
+// about lists the nodes that a step affects or runs on.
 func (p *player) about(s step) ([]string, error) {
 	switch {
 	case s.on != "":
@@ -102,7 +102,7 @@ func (p *player) about(s step) ([]string, error) {
 
 var oneOrMore = regexp.MustCompile(`(\w+)\|(\w+)`)
 
-// tell puts a step in words.
+// tell describes a step in words.
 func (p *player) tell(a action, s step, nodes []string) string {
 	text := s.text
 	if text == "" {
@@ -125,8 +125,8 @@ func (p *player) tell(a action, s step, nodes []string) string {
 	return strings.NewReplacer("NODES", list(told), "OBJECT", s.object, "DELAY", s.by.String(), "WRITES", strconv.Itoa(s.writes)).Replace(text)
 }
 
-// until waits for conditions side by side, and notes how long after the event each came
-// true. Only what is seen after the action counts.
+// until waits for several conditions at once, and records how long after the event each became
+// true. Only observations made after the action count.
 func (p *player) until(ctx context.Context, e *event, done time.Time, open []promise) error {
 	open = slices.Clone(open)
 	for len(open) > 0 {
@@ -153,7 +153,7 @@ func (p *player) until(ctx context.Context, e *event, done time.Time, open []pro
 	return nil
 }
 
-// holds makes sure that a condition is true all the time.
+// holds checks that a condition stays true.
 func (p *player) holds(ctx context.Context, e *event, c promise) error {
 	began, looked := time.Now(), false
 	for time.Since(began) < c.time || !looked {
@@ -173,7 +173,7 @@ func (p *player) holds(ctx context.Context, e *event, c promise) error {
 	return nil
 }
 
-// look returns what is seen next.
+// look returns the next observation.
 func (p *player) look(ctx context.Context, began time.Time) (look, error) {
 	now, at, err := p.watcher.next(ctx)
 	if err != nil {
@@ -188,7 +188,7 @@ func (p *player) look(ctx context.Context, began time.Time) (look, error) {
 func (p *player) shell(ctx context.Context, node, stdin, command string) (string, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, patience, fmt.Errorf("it takes more than %s", patience))
 	defer cancel()
-	// A file and not a pipe: else Ctrl+C would wait for what the shell has started.
+	// Use a file, not a pipe. Otherwise Ctrl+C would wait for the shell's children.
 	out, err := os.CreateTemp("", "moot-run-")
 	if err != nil {
 		return "", err

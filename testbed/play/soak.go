@@ -15,7 +15,7 @@ import (
 	"github.com/mootkube/moot/testbed/scenario"
 )
 
-// soak are the flags of the command.
+// soak holds the flags of the soak command.
 type soak struct {
 	bin     string
 	hours   float64
@@ -69,7 +69,7 @@ func (set soak) run(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	kept := false // the calls are nowhere else
+	kept := false // the calls are stored nowhere else
 	defer func() {
 		if !kept {
 			err = errors.Join(err, os.RemoveAll(calls))
@@ -89,7 +89,7 @@ func (set soak) run(ctx context.Context) (err error) {
 	})
 }
 
-// creatable makes sure, before hours are spent, that a file can be made and is not there.
+// creatable checks, before hours are spent, that a file does not exist and can be created.
 func creatable(file string) error {
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {

@@ -10,7 +10,7 @@ import (
 	"github.com/mootkube/moot/cmd/dashboard"
 )
 
-// story is what has happened so far: on the page, and told in the terminal.
+// story is the timeline of a run. It is shown on the page and in the terminal.
 type story struct {
 	began time.Time
 	page  *dashboard.Page
@@ -19,7 +19,7 @@ type story struct {
 	teller teller
 }
 
-// teller tells the story in the terminal while it goes on.
+// teller prints the story in the terminal as it happens.
 type teller interface {
 	moment(m dashboard.Moment)
 	event(e dashboard.Event)
@@ -42,14 +42,14 @@ func (s *story) see(m dashboard.Moment) {
 	s.teller.moment(m)
 }
 
-// event is one that the cluster has yet to get over.
+// event is an event from which the cluster has yet to recover.
 type event struct {
 	story *story
 	index int // in the record
 	began time.Time
 }
 
-// add says what happens to the cluster now.
+// add records an event at the current time.
 func (s *story) add(kind dashboard.Kind, nodes []string, format string, args ...any) *event {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -63,7 +63,7 @@ func (s *story) add(kind dashboard.Kind, nodes []string, format string, args ...
 	return added
 }
 
-// recovered notes what works again now.
+// recovered records a recovery at the current time.
 func (e *event) recovered(format string, args ...any) { e.recoveredAt(time.Now(), format, args...) }
 
 func (e *event) recoveredAt(at time.Time, format string, args ...any) {
@@ -83,7 +83,7 @@ func (s *story) end() dashboard.Record {
 	return s.page.Record()
 }
 
-// list puts nodes in a sentence.
+// list formats node names for a sentence.
 func list(nodes []string) string {
 	if len(nodes) < 2 {
 		return strings.Join(nodes, "")

@@ -8,8 +8,8 @@ import (
 	"github.com/mootkube/moot/cmd/dashboard"
 )
 
-// lines tells the story in plain lines: each event and recovery, and now and then how the
-// service does.
+// lines prints the story as plain lines: each event and recovery, and the service's state
+// periodically.
 type lines struct {
 	out    io.Writer
 	last   float64
@@ -38,7 +38,7 @@ func (l *lines) say(at float64, format string, args ...any) {
 	_, _ = fmt.Fprintf(l.out, "%s  %s\n", clock(at), fmt.Sprintf(format, args...))
 }
 
-// nodesLine is every node in a few words.
+// nodesLine summarizes all nodes in one line.
 func nodesLine(nodes []dashboard.Node) string {
 	var all []string
 	for _, n := range nodes {
@@ -59,7 +59,7 @@ func nodesLine(nodes []dashboard.Node) string {
 
 func clock(at float64) string { return fmt.Sprintf("%02d:%02d", int(at)/60, int(at)%60) }
 
-// screen tells the story on a terminal: the cluster as it is, and the latest events.
+// screen shows the story full-screen: the cluster's current state and the latest events.
 type screen struct {
 	out    io.Writer
 	size   func() (columns, rows int) // of the terminal
@@ -71,10 +71,10 @@ type screen struct {
 
 const (
 	shownLines = 20 // of events
-	otherLines = 5  // beside them and the nodes
+	otherLines = 5  // lines other than events and nodes
 	rateOver   = 5  // moments
 	barWidth   = 20
-	fewColumns = 60 // do for a screen
+	fewColumns = 60 // minimum width for a screen
 	fewRows    = 20
 )
 
@@ -99,7 +99,7 @@ func (s *screen) moment(m dashboard.Moment) {
 	s.draw()
 }
 
-// draw draws everything anew, in the place of what is there.
+// draw redraws everything in place.
 func (s *screen) draw() {
 	if len(s.recent) == 0 {
 		return
@@ -126,7 +126,7 @@ func (s *screen) draw() {
 	_, _ = io.WriteString(s.out, b.String())
 }
 
-// rate is how many requests a second were served over some moments.
+// rate returns the served requests per second over the moments.
 func rate(moments []dashboard.Moment) float64 {
 	served := 0
 	for _, m := range moments[1:] {
@@ -138,7 +138,7 @@ func rate(moments []dashboard.Moment) float64 {
 	return 0
 }
 
-// short cuts a line that would take two on the screen.
+// short truncates a line that would wrap.
 func short(line string, width int) string {
 	if r := []rune(line); len(r) > width {
 		return string(r[:max(0, width-1)]) + "…"

@@ -9,7 +9,7 @@ import (
 	"github.com/mootkube/moot/cmd/dashboard"
 )
 
-// Whatever happens, what is drawn fits on the screen: else it could not be drawn over.
+// The output must always fit on the screen, or it could not be redrawn in place.
 func TestScreenFits(t *testing.T) {
 	const columns, rows = fewColumns, fewRows
 	var out strings.Builder

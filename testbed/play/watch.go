@@ -20,33 +20,33 @@ import (
 
 const (
 	lookEvery = 250 * time.Millisecond
-	answerIn  = 2 * time.Second // for one answer: a node may be overloaded
-	stale     = 5 * time.Second // when a list of pods says nothing any more
+	answerIn  = 2 * time.Second // timeout of one request; a node may be overloaded
+	stale     = 5 * time.Second // age at which a pod list is ignored
 )
 
-// nodeView is what is seen of a node at one instant.
+// nodeView is a node's observed state at one instant.
 type nodeView struct {
 	dashboard.Node
 
-	leader string       // whom it follows
-	digest string       // of what it holds
+	leader string       // the leader that it follows
+	digest string       // of its replica
 	pods   []corev1.Pod // all pods of the web service, as it knows them
 	listed time.Time    // when it listed them
 }
 
-// watcher looks at the cluster from outside, through each node's own status and API.
+// watcher polls the cluster from outside, through each node's own status and API.
 type watcher struct {
 	bed *scenario.Bed
 
 	mu    sync.Mutex
 	last  []nodeView
-	began time.Time     // when that look did
-	more  chan struct{} // closed by the next look
+	began time.Time     // when the last poll began
+	more  chan struct{} // closed by the next poll
 }
 
 func newWatcher(b *scenario.Bed) *watcher { return &watcher{bed: b, more: make(chan struct{})} }
 
-// run looks again and again until ctx ends, and has each look seen.
+// run polls until ctx ends, and calls see with each result.
 func (w *watcher) run(ctx context.Context, see func([]nodeView)) error {
 	tick := time.NewTicker(lookEvery)
 	defer tick.Stop()
@@ -73,14 +73,14 @@ func (w *watcher) run(ctx context.Context, see func([]nodeView)) error {
 	}
 }
 
-// seen returns what the last look saw.
+// seen returns the result of the last poll.
 func (w *watcher) seen() []nodeView {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.last
 }
 
-// next waits for the next look, and returns when that began.
+// next waits for the next poll, and returns its result and start time.
 func (w *watcher) next(ctx context.Context) (views []nodeView, began time.Time, err error) {
 	w.mu.Lock()
 	more := w.more
@@ -95,7 +95,7 @@ func (w *watcher) next(ctx context.Context) (views []nodeView, began time.Time, 
 	return w.last, w.began, nil
 }
 
-// look returns what the nodes say now.
+// look polls all nodes.
 func (w *watcher) look(ctx context.Context) ([]nodeView, error) {
 	st, err := w.bed.Status(ctx)
 	if err != nil {
@@ -125,7 +125,7 @@ func (w *watcher) look(ctx context.Context) ([]nodeView, error) {
 	return views, nil
 }
 
-// ask has a node tell of itself. One that does not answer in time counts as off.
+// ask gets a node's status. A node that does not respond in time counts as off.
 func (w *watcher) ask(ctx context.Context, n testbed.NodeStatus, v *nodeView) {
 	ctx, cancel := context.WithTimeout(ctx, answerIn)
 	defer cancel()
@@ -147,8 +147,8 @@ func (w *watcher) ask(ctx context.Context, n testbed.NodeStatus, v *nodeView) {
 	}
 }
 
-// status asks the daemon below a node's first process over its socket: starting `moot
-// status` twice a second on each node would slow them down.
+// status queries the daemon's socket through the node's init process. Running `moot status` twice a
+// second would slow the nodes down.
 func status(ctx context.Context, pid int, out any) error {
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -197,7 +197,7 @@ func linked(views []nodeView, i, side int, cuts [][2]string) bool {
 	})
 }
 
-// ready counts the pods on node i that serve, as it says itself.
+// ready counts the ready pods on node i, according to that node.
 func ready(views []nodeView, i int) int {
 	n := 0
 	for _, pod := range views[i].pods {

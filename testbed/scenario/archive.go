@@ -14,8 +14,8 @@ import (
 // storeDir is where a node has its store.
 const storeDir = "/var/lib/moot/store"
 
-// Archive takes the power of all nodes and puts their logs and stores into a file, with what was kept
-// of the clients' calls.
+// Archive powers off all nodes and writes their logs and stores to a file, together with any
+// recorded client calls.
 func (b *Bed) Archive(ctx context.Context, file string) (err error) {
 	if err := b.Crash(ctx, b.Nodes...); err != nil {
 		return err
@@ -48,7 +48,7 @@ func (b *Bed) Archive(ctx context.Context, file string) (err error) {
 	return addDir(w, "history", b.opts.Logs)
 }
 
-// addDir puts the files of a directory under a name of their own.
+// addDir adds the files of a directory to the archive under name.
 func addDir(w *tar.Writer, name, dir string) error {
 	return filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() {

@@ -28,7 +28,7 @@ type Bed struct {
 
 	opts Options
 	mu   sync.Mutex // guards clients and Out
-	// clients are made as they are needed, one for each node.
+	// clients has one client per node, created on demand.
 	clients map[string]kubernetes.Interface
 }
 
@@ -40,7 +40,7 @@ func newBed(c *testbed.Cluster, o Options) *Bed {
 	return b
 }
 
-// up starts the cluster and gives it the web app's image.
+// up starts the cluster and loads the web app's image.
 func (b *Bed) up(ctx context.Context) error {
 	began := time.Now()
 	if err := b.Up(ctx, len(b.Nodes)); err != nil {
@@ -53,7 +53,7 @@ func (b *Bed) up(ctx context.Context) error {
 	return b.LoadWebImage(ctx)
 }
 
-// LoadWebImage gives the web app's image to all nodes that are on.
+// LoadWebImage loads the web app's image on all nodes that are on.
 func (b *Bed) LoadWebImage(ctx context.Context) error {
 	dir, err := os.MkdirTemp("", "moot-image-")
 	if err != nil {
@@ -67,21 +67,20 @@ func (b *Bed) LoadWebImage(ctx context.Context) error {
 	return b.LoadImage(ctx, file)
 }
 
-// Printf tells what was measured, a line.
+// Printf prints one line of measurements.
 func (b *Bed) Printf(format string, args ...any) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	_, _ = fmt.Fprintf(b.opts.Out, format+"\n", args...)
 }
 
-// Others are the nodes but for some.
+// Others returns all nodes except the given ones.
 func (b *Bed) Others(but ...string) []string {
 	return slices.DeleteFunc(slices.Clone(b.Nodes), func(n string) bool { return slices.Contains(but, n) })
 }
 
-// Client talks to the API of one node, from the bridge. It has HTTP/1.1 alone:
-// a connection to a node that has crashed costs the request that waits on it,
-// not those after it.
+// Client returns a client for one node's API, connecting from the bridge. It uses only HTTP/1.1, so
+// a connection to a crashed node fails only the request that is using it.
 func (b *Bed) Client(node string) (kubernetes.Interface, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -96,7 +95,7 @@ func (b *Bed) Client(node string) (kubernetes.Interface, error) {
 	return c, nil
 }
 
-// connect makes a client, whose requests go through wrap unless that is nil.
+// connect creates a client. Its requests go through wrap, if that is not nil.
 func (b *Bed) connect(node string, wrap transport.WrapperFunc) (kubernetes.Interface, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", b.File(node, "/var/lib/moot/kubeconfig"))
 	if err != nil {
@@ -119,13 +118,12 @@ func (b *Bed) connect(node string, wrap transport.WrapperFunc) (kubernetes.Inter
 	return kubernetes.NewForConfig(config)
 }
 
-// Kubectl runs kubectl on a node, against that node's API alone.
+// Kubectl runs kubectl on a node, against only that node's API.
 func (b *Bed) Kubectl(ctx context.Context, node string, args ...string) (string, error) {
 	return b.on(ctx, node, nil, append([]string{"kubectl", ownAPI}, args...)...)
 }
 
-// on runs a command on a node and returns what it prints; with an error, both
-// outputs are in it.
+// on runs a command on a node and returns its output. An error includes stdout and stderr.
 func (b *Bed) on(ctx context.Context, node string, env []string, argv ...string) (string, error) {
 	var out, errOut bytes.Buffer
 	code, err := b.Exec(ctx, node, testbed.Command{Argv: argv, Env: env, Stdout: &out, Stderr: &errOut})
@@ -138,7 +136,7 @@ func (b *Bed) on(ctx context.Context, node string, env []string, argv ...string)
 	return strings.TrimSpace(out.String()), nil
 }
 
-// eventually tries until there is no error, for as long as patience lasts.
+// eventually retries until try succeeds or [Options.Patience] runs out.
 func (b *Bed) eventually(ctx context.Context, what string, try func(context.Context) error) error {
 	return b.every(ctx, 200*time.Millisecond, what, try)
 }
@@ -157,7 +155,7 @@ func (b *Bed) every(ctx context.Context, interval time.Duration, what string, tr
 			return nil
 		}
 		if ctx.Err() == nil || last == nil {
-			last = err // not the end of the wait itself
+			last = err // the error is not the wait's own timeout
 		}
 		select {
 		case <-tick.C:
@@ -167,7 +165,7 @@ func (b *Bed) every(ctx context.Context, interval time.Duration, what string, tr
 	}
 }
 
-// holds looks for a while whether something stays true.
+// holds checks that a condition stays true for d.
 func (b *Bed) holds(ctx context.Context, d time.Duration, what string, check func(context.Context) error) error {
 	end := time.NewTimer(d)
 	defer end.Stop()
@@ -196,8 +194,8 @@ func (b *Bed) wholeAgain(ctx context.Context) error {
 	return err
 }
 
-// nodesOpen waits until all nodes take pods. The leader closes those that it does not
-// hear from, and opens them again a moment after they are back.
+// nodesOpen waits until all nodes accept pods. The leader closes unreachable nodes to new pods, and
+// reopens them shortly after they return.
 func (b *Bed) nodesOpen(ctx context.Context, via string) error {
 	return b.eventually(ctx, "all nodes open to pods", func(ctx context.Context) error {
 		out, err := b.Kubectl(ctx, via, "get", "nodes", "-o", `jsonpath={range .items[*]}{.spec.taints[*].key}{end}`)
@@ -208,8 +206,7 @@ func (b *Bed) nodesOpen(ctx context.Context, via string) error {
 	})
 }
 
-// SameDigest waits until the replicas of nodes are equal, to the byte as the
-// digest tells.
+// SameDigest waits until the nodes' replicas have the same digest.
 func (b *Bed) SameDigest(ctx context.Context, nodes []string) (string, error) {
 	var digest string
 	err := b.eventually(ctx, "equal digests on "+strings.Join(nodes, ", "), func(ctx context.Context) error {
@@ -233,7 +230,7 @@ func (b *Bed) SameDigest(ctx context.Context, nodes []string) (string, error) {
 	return digest, err
 }
 
-// Leader is whom a node takes for the leader.
+// Leader returns the leader according to one node.
 func (b *Bed) Leader(ctx context.Context, via string) (string, error) {
 	m, err := b.Membership(ctx, via)
 	if err == nil && m.Leader == "" {
@@ -242,8 +239,7 @@ func (b *Bed) Leader(ctx context.Context, via string) (string, error) {
 	return m.Leader, err
 }
 
-// OneLeader waits until the nodes, which are connected, all name the same one
-// of them.
+// OneLeader waits until the nodes, which must be connected, agree on one of them as the leader.
 func (b *Bed) OneLeader(ctx context.Context, nodes []string) (string, error) {
 	var leader string
 	err := b.eventually(ctx, "one leader of "+strings.Join(nodes, ", "), func(ctx context.Context) error {
@@ -270,8 +266,7 @@ func seconds(d time.Duration) string { return fmt.Sprintf("%.2f s", d.Seconds())
 
 func millis(d time.Duration) string { return fmt.Sprintf("%.1f ms", float64(d.Microseconds())/1000) }
 
-// quantile of durations, which it sorts. The p-th of n is the one at rank p·n,
-// rounded up.
+// quantile sorts the n durations and returns the one at rank p·n, rounded up.
 func quantile(ds []time.Duration, p float64) time.Duration {
 	if len(ds) == 0 {
 		return 0
@@ -283,7 +278,7 @@ func quantile(ds []time.Duration, p float64) time.Duration {
 
 func median(ds []time.Duration) time.Duration { return quantile(ds, 0.5) }
 
-// list shows measured times, in seconds.
+// list formats durations in seconds.
 func list(ds []time.Duration) string {
 	var out []string
 	for _, d := range ds {

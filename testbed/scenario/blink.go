@@ -9,9 +9,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// Blink pauses a node for a moment, and has a daemon end and start again: no
-// pod may move, be remade or start again. What is given as during runs while the
-// daemon of the stopped node is down.
+// Blink pauses a node briefly, and stops and restarts a daemon. No pod may move, be recreated or
+// restart. The during function runs while the stopped daemon is down.
 func (b *Bed) Blink(ctx context.Context, pause, watchFor time.Duration, during func(ctx context.Context, stopped string) error) error {
 	s, err := b.space(ctx, "blink", b.Nodes[0])
 	if err != nil {

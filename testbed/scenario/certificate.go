@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// selfSigned is a certificate that is its own authority.
+// selfSigned returns a self-signed certificate.
 func selfSigned(name string, use x509.ExtKeyUsage) (tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// chaosConsistent says whether Chaos fails when clients were not answered as by one
-// etcd. That is not promised where several nodes crash at once, as they do here.
+// chaosConsistent makes Chaos fail on responses that a single etcd could not have given. That is
+// not guaranteed when several nodes crash at once, as they do here.
 const chaosConsistent = false
 
 const (
@@ -24,11 +24,11 @@ const (
 	chaosChunk  = 100 // fields in an object of one writer
 )
 
-// Chaos writes through all nodes for a while, a number of times a second in
-// all, and kills daemons and crashes nodes at random moments, one node at least
-// being up at any time. Then all start, and every write that was acknowledged is
-// there or its loss is a listed conflict. The same seed draws the same faults. If
-// observed, it also tells whether clients were answered as by one etcd.
+// Chaos writes through all nodes for d, perSecond times a second in total. Meanwhile it kills
+// daemons and crashes nodes at random, but always leaves one node up. Then it starts all nodes and
+// checks that every acknowledged write is present or listed as a conflict. The same seed gives the
+// same faults. With observed, it also reports whether the responses were consistent with a single
+// etcd.
 func (b *Bed) Chaos(ctx context.Context, d time.Duration, perSecond float64, seed uint64, observed bool) error {
 	b.Printf("chaos for %s: %.0f writes a second through %d nodes, seed %d", d, perSecond, len(b.Nodes), seed)
 	s, err := b.space(ctx, "chaos", b.Nodes[0])
@@ -84,12 +84,12 @@ func (b *Bed) Chaos(ctx context.Context, d time.Duration, perSecond float64, see
 	return s.end(ctx, b.Nodes[0])
 }
 
-// power is which nodes are down, lest the writers wait for them most of the
-// time. It is told after a node has gone: what is under way then is cut off.
+// power tracks which nodes are down, so that writers do not spend most of their time waiting for
+// them. It is updated after a node goes down, so requests in flight are interrupted.
 type power struct {
 	mu   sync.Mutex
 	down []string
-	ever bool // was any node down
+	ever bool // whether any node has been down
 }
 
 func (p *power) set(down []string) {
@@ -105,14 +105,14 @@ func (p *power) get() []string {
 	return p.down
 }
 
-// everDown tells whether any node was down since the start.
+// everDown reports whether any node has been down since the start.
 func (p *power) everDown() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.ever
 }
 
-// writer makes one write after the other, each through a node drawn at random.
+// writer writes sequentially, each time through a random node.
 type writer struct {
 	*space
 	log    *ledger
@@ -147,15 +147,14 @@ func (w *writer) run(stop, ctx context.Context, interval time.Duration) error {
 	}
 }
 
-// own writes a field that nobody else writes, nor this writer again, into an
-// object of the writer's own.
+// own writes a field of the writer's private object. Each field is written only once.
 func (w *writer) own(ctx context.Context, node string, n int) {
 	object, field, value := fmt.Sprintf("%s-%d", w.name, n/chaosChunk), fmt.Sprintf("f%d", n), fmt.Sprintf("%s-%d-by-%s", w.name, n, node)
 	data := map[string]string{field: value}
 	err := w.patch(ctx, node, object, data)
 	if missing(err) {
-		// Not there, or not there yet: created on both it is a conflict, which
-		// must then be listed.
+		// The object is missing or not replicated yet. Creating it twice is a conflict, which must
+		// then be listed.
 		err = w.config(ctx, node, object, data)
 	}
 	if err != nil {
@@ -165,7 +164,7 @@ func (w *writer) own(ctx context.Context, node string, n int) {
 	w.log.field(object, field, value)
 }
 
-// shared moves this writer's field of a shared object up.
+// shared increments this writer's field in a shared object.
 func (w *writer) shared(ctx context.Context, node string, n int) {
 	object := fmt.Sprintf("shared-%d", n%chaosShared)
 	if err := w.patch(ctx, node, object, map[string]string{w.name: strconv.Itoa(n)}); err != nil {

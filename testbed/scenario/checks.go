@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// part is one thing that is tried; it returns what it measured.
+// part is one named check. It returns its measurements.
 type part struct {
 	what string
 	try  func(context.Context) (string, error)
 }
 
-// inOrder tries parts that build on one another, up to the first that fails.
+// inOrder runs checks that depend on each other, and stops at the first failure.
 func (b *Bed) inOrder(ctx context.Context, parts []part) error {
 	for _, p := range parts {
 		began := time.Now()
@@ -27,7 +27,7 @@ func (b *Bed) inOrder(ctx context.Context, parts []part) error {
 	return nil
 }
 
-// each tries all parts, also after one has failed.
+// each runs all checks, even after a failure.
 func (b *Bed) each(ctx context.Context, parts []part) error {
 	var failed []error
 	for _, p := range parts {

@@ -5,8 +5,8 @@ import (
 	"math"
 )
 
-// unevenness is Pearson's chi-square of how often each of several was chosen,
-// against all alike, and the probability that chance alone gives one as large.
+// unevenness returns Pearson's chi-square of counts against a uniform distribution, and its
+// p-value.
 func unevenness(counts []int) (chi2, p float64, err error) {
 	sum := 0
 	for _, n := range counts {

@@ -8,18 +8,17 @@ import (
 	"time"
 )
 
-// ownAPI is where a node's own API is asked, and no other in its place.
+// ownAPI makes kubectl use only the node's own API, without failover.
 const ownAPI = "--server=https://127.0.0.1:6443"
 
-// Clients stops a node's daemon: kubectl there goes on with another member's API. The
-// daemon comes back with a name for the API, which the certificates of all members then
-// have.
+// Clients stops a node's daemon and checks that kubectl there fails over to another member's API.
+// The daemon restarts with a name for the API, which all members' certificates must then include.
 func (b *Bed) Clients(ctx context.Context, node string) error {
 	s, err := b.space(ctx, "clients", node)
 	if err != nil {
 		return err
 	}
-	// Elsewhere: without a kubelet, exec does not reach a pod.
+	// Deploy on another node, because exec cannot reach a pod without its kubelet.
 	if err := s.deployOn(ctx, node, "web", b.Others(node)[0]); err != nil {
 		return err
 	}
@@ -69,7 +68,7 @@ func (b *Bed) apiName(ctx context.Context, node, name string) error {
 	return b.wholeAgain(ctx)
 }
 
-// askByName asks a node's API as a client does that knows it by a name.
+// askByName sends a request to a node's API under a host name.
 func (b *Bed) askByName(ctx context.Context, node, name string) error {
 	addr, err := b.Addr(node)
 	if err != nil {

@@ -27,7 +27,7 @@ const (
 
 	managerName = "cloud-controller-manager"
 
-	// What the controllers taint nodes with.
+	// Taints that the controllers put on nodes.
 	taintUninitialized = "node.cloudprovider.kubernetes.io/uninitialized"
 	taintShutdown      = "node.cloudprovider.kubernetes.io/shutdown"
 )
@@ -38,13 +38,13 @@ type clouded struct {
 	via   string
 	url   string
 	owner *cloud.Client
-	left  []string // nodes whose machines are there
+	left  []string // nodes whose machines still exist
 	front string   // address of the LoadBalancer Service
 }
 
-// Cloud runs the sample's cloud controller manager on nodes that wait for one. They get
-// what the cloud knows of them, a Service gets an address of the cloud, and the node on which
-// the manager leads goes with its machine.
+// Cloud runs the sample cloud controller manager on nodes that wait for one. It checks that Nodes
+// get the cloud's metadata and a Service gets a cloud address. Then it removes the machine of the
+// active manager.
 func (b *Bed) Cloud(ctx context.Context) (err error) {
 	s, err := b.space(ctx, "cloud", b.Nodes[0])
 	if err != nil {
@@ -90,13 +90,13 @@ func (b *Bed) Cloud(ctx context.Context) (err error) {
 
 func machineID(node string) string { return "m-" + node }
 
-// zone is that of a node's machine.
+// zone returns the zone of a node's machine.
 func (c *clouded) zone(node string) string {
 	return fmt.Sprintf("%s-%d", cloudRegion, slices.Index(c.Nodes, node)+1)
 }
 
-// wait looks at nodes without a manager: they serve names and take no pods, and nobody
-// gives addresses to the Service.
+// wait checks the cluster without a manager: nodes serve DNS but accept no pods, and the Service
+// gets no address.
 func (c *clouded) wait(ctx context.Context) (string, error) {
 	api, err := c.Client(c.via)
 	if err != nil {
@@ -191,7 +191,7 @@ func (c *clouded) install(ctx context.Context) (string, error) {
 	return fmt.Sprintf("all nodes had provider ID, zone and addresses after %s, and the pods run", seconds(took)), nil
 }
 
-// completed waits until a Node says what the cloud knows of it.
+// completed waits until a Node has the cloud's metadata.
 func (c *clouded) completed(ctx context.Context, name, zone string) error {
 	addr, err := c.Addr(name)
 	if err != nil {
@@ -241,8 +241,8 @@ func (c *clouded) balance(ctx context.Context) (string, error) {
 	return fmt.Sprintf("it has %s, and the cloud leads to all nodes and their pods", c.front), c.knows(ctx, c.Nodes)
 }
 
-// knows waits until the cloud has the Service's load balancer and the pods' routes lead to
-// some nodes and no others.
+// knows waits until the cloud's load balancer for the Service and its pod routes point to exactly
+// these nodes.
 func (c *clouded) knows(ctx context.Context, nodes []string) error {
 	return c.eventually(ctx, "the cloud leads to "+strings.Join(nodes, ", "), func(ctx context.Context) error {
 		api, err := c.Client(c.via)
@@ -283,7 +283,7 @@ func (c *clouded) knows(ctx context.Context, nodes []string) error {
 	})
 }
 
-// balancer is that of the Service, which has its UID as its name.
+// balancer returns the Service's load balancer, which is named after the Service's UID.
 func (c *clouded) balancer(ctx context.Context) (cloud.LoadBalancer, error) {
 	list, err := c.owner.LoadBalancers(ctx)
 	if err != nil {
@@ -295,8 +295,7 @@ func (c *clouded) balancer(ctx context.Context) (cloud.LoadBalancer, error) {
 	return list[0], nil
 }
 
-// again gives a node the taint that it had at first, as for one that was there before its
-// cloud was.
+// again puts the initial taint back on a node, as for a node that predates its cloud provider.
 func (c *clouded) again(ctx context.Context) (string, error) {
 	name := c.Nodes[1]
 	m, err := c.owner.Machine(ctx, machineID(name))
@@ -313,7 +312,7 @@ func (c *clouded) again(ctx context.Context) (string, error) {
 	return "it is told its new zone", c.completed(ctx, name, m.Zone)
 }
 
-// loseHolder takes the node of the manager that holds the Lease.
+// loseHolder removes the node of the manager that holds the Lease.
 func (c *clouded) loseHolder(ctx context.Context) (string, error) {
 	holder, err := c.Kubectl(ctx, c.via, "-n", "kube-system", "get", "lease", managerName, "-o", "jsonpath={.spec.holderIdentity}")
 	if err != nil {
@@ -326,7 +325,8 @@ func (c *clouded) loseHolder(ctx context.Context) (string, error) {
 	return c.lose(ctx, victim)
 }
 
-// loseLeader changes to managers that follow Moot's leader, lets the lead move, and takes the leader.
+// loseLeader switches to managers that follow Moot's leader, moves the leadership, and removes the
+// leader.
 func (c *clouded) loseLeader(ctx context.Context) (string, error) {
 	const manifest = "/tmp/on-leader.yaml"
 	if err := os.WriteFile(c.File(c.via, manifest), []byte(cloud.LeaderManifest), 0o600); err != nil {
@@ -350,7 +350,7 @@ func (c *clouded) loseLeader(ctx context.Context) (string, error) {
 	return c.lose(ctx, leader)
 }
 
-// activeOnLeader waits until the managers' logs say that the leader's works and the others wait.
+// activeOnLeader waits until the managers' logs show that only the one on the leader is active.
 func (c *clouded) activeOnLeader(ctx context.Context) (leader string, err error) {
 	err = c.eventually(ctx, "only the leader's manager works", func(ctx context.Context) error {
 		if leader, err = c.Leader(ctx, c.via); err != nil {
@@ -369,8 +369,8 @@ func (c *clouded) activeOnLeader(ctx context.Context) (leader string, err error)
 	return leader, err
 }
 
-// lose takes the node of the manager that works. Another takes over, and finds the machine
-// off, which keeps the Node, and then gone.
+// lose removes the node of the active manager. Another manager takes over. It keeps the Node while
+// the machine is off, and deletes it once the machine is gone.
 func (c *clouded) lose(ctx context.Context, victim string) (string, error) {
 	left := slices.DeleteFunc(c.left, func(node string) bool { return node == victim })
 	c.left, c.via = left, left[0]

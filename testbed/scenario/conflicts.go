@@ -11,7 +11,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// Conflict is what a merge did not keep, as moot conflicts lists it.
+// Conflict is a value that lost in a merge, as listed by moot conflicts.
 type Conflict struct {
 	Key  string          `json:"key"`
 	UID  string          `json:"uid"`
@@ -21,7 +21,7 @@ type Conflict struct {
 	Kept json.RawMessage `json:"kept"`
 }
 
-// Conflicts asks a node for all that merges have not kept.
+// Conflicts returns all conflicts that a node lists.
 func (b *Bed) Conflicts(ctx context.Context, node string) ([]Conflict, error) {
 	out, err := b.on(ctx, node, nil, "moot", "conflicts", "-o", "json")
 	if err != nil {
@@ -34,8 +34,8 @@ func (b *Bed) Conflicts(ctx context.Context, node string) ([]Conflict, error) {
 	return cs, nil
 }
 
-// listed waits until every node lists a conflict of an object in which the
-// lost value holds a text, and until the object has an Event that tells of it.
+// listed waits until every node lists a conflict on an object whose losing value contains lost, and
+// the object has an Event about it.
 func (s *space) listed(ctx context.Context, nodes []string, resource, name, lost string) error {
 	key := fmt.Sprintf("/registry/%s/%s/%s", resource, s.name, name)
 	return s.eventually(ctx, fmt.Sprintf("a listed conflict of %s that lost %s", key, lost), func(ctx context.Context) error {

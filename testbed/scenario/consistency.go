@@ -12,13 +12,12 @@ const (
 	faultHold  = 15 * time.Second
 )
 
-// failing lets nodes fail until stop, and has all well again when it returns.
+// failing injects faults until stop, and repairs them all before it returns.
 type failing func(stop, ctx context.Context, state *power) error
 
-// Consistency has clients on all nodes work for a while on the same objects, and
-// checks that they were answered as by one etcd. With faults the leader is killed,
-// paused, or cut off from one other node, in turn, each minute: the nodes stay
-// connected through each other.
+// Consistency runs clients on all nodes against the same objects for d, and checks that the
+// responses are consistent with a single etcd. With faults, each minute the leader is in turn
+// killed, paused, or partitioned from one other node. The nodes stay indirectly connected.
 func (b *Bed) Consistency(ctx context.Context, d time.Duration, faults bool, seed uint64) error {
 	if !faults {
 		return b.consistent(ctx, d, nil, seed)
@@ -26,7 +25,7 @@ func (b *Bed) Consistency(ctx context.Context, d time.Duration, faults bool, see
 	return b.consistent(ctx, d, b.failLeaders, seed)
 }
 
-// consistent does so while nodes fail in some way, unless that is nil.
+// consistent runs the clients and the check while fail, if not nil, injects faults.
 func (b *Bed) consistent(ctx context.Context, d time.Duration, fail failing, seed uint64) error {
 	state := &power{}
 	o, err := b.observe(ctx, state, seed)
@@ -49,14 +48,14 @@ func (b *Bed) consistent(ctx context.Context, d time.Duration, fail failing, see
 	return o.check(ctx)
 }
 
-// nodeFault is what happens to a node for a while.
+// nodeFault is a temporary fault of a node.
 type nodeFault struct {
 	name     string
 	do, undo func(context.Context) error
 }
 
-// faultsOf are the ways in which a node fails. Two nodes cannot be cut off from
-// each other and stay connected.
+// faultsOf returns the possible faults of a node. A cluster of two nodes cannot stay connected
+// through a partition.
 func (b *Bed) faultsOf(node string, state *power) []nodeFault {
 	faults := []nodeFault{
 		b.without("killed", node, b.Kill, state),
@@ -70,7 +69,7 @@ func (b *Bed) faultsOf(node string, state *power) []nodeFault {
 	return faults
 }
 
-// without is a fault that takes a node, which has to be started again.
+// without returns a fault after which the node must be started again.
 func (b *Bed) without(name, node string, take func(context.Context, ...string) error, state *power) nodeFault {
 	return nodeFault{name, func(ctx context.Context) error {
 		defer state.set([]string{node})
@@ -81,7 +80,7 @@ func (b *Bed) without(name, node string, take func(context.Context, ...string) e
 	}}
 }
 
-// fail lets a node fail for a time, or until stop.
+// fail applies a fault to a node for hold, or until stop.
 func (b *Bed) fail(stop, ctx context.Context, node string, f nodeFault, hold time.Duration) error {
 	b.Printf("%s is %s for %s", node, f.name, seconds(hold))
 	if err := f.do(ctx); err != nil {
@@ -94,8 +93,8 @@ func (b *Bed) fail(stop, ctx context.Context, node string, f nodeFault, hold tim
 	return f.undo(ctx)
 }
 
-// failLeaders lets the leader fail in one way after the other until stop, and has all
-// well again when it returns.
+// failLeaders applies each fault to the leader in turn until stop, and repairs them all before it
+// returns.
 func (b *Bed) failLeaders(stop, ctx context.Context, state *power) error {
 	tick := time.NewTicker(faultEvery)
 	defer tick.Stop()

@@ -21,17 +21,17 @@ import (
 const (
 	// checkLimit is how long the check of one kind of objects may take.
 	checkLimit = 2 * time.Minute
-	// lastObject is created after all others. A watch that has told it has told all.
+	// lastObject is created after all others, so a watch that has delivered it is complete.
 	lastObject = "last"
-	// listedAgain is for a version that a node refuses though no daemon was down.
+	// listedAgain is reported when a node refuses a resourceVersion although no daemon was down.
 	listedAgain = "watch refused, the client has to list again"
 )
 
-// errInconsistent is what check returns for answers that one etcd would not have given.
+// errInconsistent is returned by check for responses that a single etcd could not have given.
 var errInconsistent = errors.New("not as consistent as one etcd")
 
-// check prints what the observers did, and which of the answers one etcd would not
-// have given. The cluster is whole again, and run has ended.
+// check prints the observers' activity and the responses that a single etcd could not have given.
+// Call it after run has ended and the cluster has recovered.
 func (o *observers) check(ctx context.Context) error {
 	watched := time.Since(o.record.began)
 	if err := o.finish(ctx); err != nil {
@@ -75,8 +75,8 @@ func (o *observers) keepCalls() error {
 	return os.WriteFile(filepath.Join(o.opts.Logs, "calls-"+o.name+".json"), data, 0o600)
 }
 
-// checkKind prints and counts what is wrong with the calls to one kind of objects,
-// and those objects that are undecided.
+// checkKind prints and counts the violations for one kind of object, and the objects whose check
+// was inconclusive.
 func (o *observers) checkKind(kind string, last map[string]int) (int, error) {
 	calls := o.record.of(kind)
 	if !slices.ContainsFunc(calls, func(c history.Call) bool { return c.Op != history.Get && c.Outcome == history.OK }) {
@@ -96,8 +96,8 @@ func (o *observers) checkKind(kind string, last map[string]int) (int, error) {
 	return len(violations) + len(undecided), o.report(violations)
 }
 
-// finish creates the last object, and has the followers go on until they have seen
-// it, as long as patience lasts.
+// finish creates the last object and waits, up to [Options.Patience], until the followers have seen
+// it.
 func (o *observers) finish(ctx context.Context) error {
 	maker := o.client(lastObject, 0)
 	if err := o.eventually(ctx, "create the last object", func(ctx context.Context) error {
@@ -118,8 +118,7 @@ func (o *observers) finish(ctx context.Context) error {
 	return g.Wait()
 }
 
-// readAll reads all counters and names on every node, and returns the numbers on the
-// first.
+// readAll reads all counters and names on every node, and returns the first node's numbers.
 func (o *observers) readAll(ctx context.Context) (last map[string]int, err error) {
 	keys := map[string]bool{}
 	for _, kind := range []string{counterKind, movingKind, nameKind} {
@@ -161,7 +160,7 @@ func (o *observers) readAll(ctx context.Context) (last map[string]int, err error
 	return last, nil
 }
 
-// checkWatches prints and counts what is wrong with what the followers were told.
+// checkWatches prints and counts the violations in the followers' watch events.
 func (o *observers) checkWatches() (int, error) {
 	var watches []history.Watch
 	var violations []history.Violation
@@ -196,7 +195,7 @@ func tally(calls []history.Call) string {
 		len(calls), len(objects), outcomes[history.OK], outcomes[history.Rejected], outcomes[history.Unknown])
 }
 
-// report prints how often each rule was violated, with the first case, and draws that.
+// report prints how often each rule was violated, and prints and visualizes the first case.
 func (o *observers) report(violations []history.Violation) error {
 	var rules []string
 	first, count := map[string]history.Violation{}, map[string]int{}
@@ -220,7 +219,7 @@ func (o *observers) report(violations []history.Violation) error {
 	return nil
 }
 
-// draw writes a page beside the daemons' logs, or else where temporary files go.
+// draw writes a visualization next to the daemons' logs, or else to the temporary directory.
 func (o *observers) draw(v history.Violation) (string, error) {
 	if o.opts.Logs != "" {
 		if err := os.MkdirAll(o.opts.Logs, 0o755); err != nil {

@@ -13,11 +13,11 @@ import (
 	"k8s.io/client-go/kubernetes"
 )
 
-// workEvery is how often there is something to do for the controllers.
+// workEvery is the interval between new Deployments.
 const workEvery = 100 * time.Millisecond
 
-// work gives the controllers something to do all the time, Deployments of no
-// pods, and notes when they do it: each is to get a ReplicaSet.
+// work keeps the controllers busy by creating Deployments with no pods, and records when each gets
+// its ReplicaSet.
 type work struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
@@ -25,13 +25,13 @@ type work struct {
 
 	mu     sync.Mutex
 	done   []time.Time
-	events chan struct{} // of capacity one: there is something new in done
+	events chan struct{} // capacity one; signals a new entry in done
 }
 
 // actions are the moments at which controllers acted, in order.
 type actions []time.Time
 
-// startWork makes and watches through one node. The work has to be ended.
+// startWork creates and watches objects through one node. The caller must call end.
 func (s *space) startWork(ctx context.Context, via string) (*work, error) {
 	c, err := s.Client(via)
 	if err != nil {
@@ -48,7 +48,7 @@ func (s *space) startWork(ctx context.Context, via string) (*work, error) {
 	return w, nil
 }
 
-// makeWork creates Deployments. One that fails is left out.
+// makeWork creates Deployments and ignores failures.
 func (s *space) makeWork(ctx context.Context, c kubernetes.Interface) {
 	tick := time.NewTicker(workEvery)
 	defer tick.Stop()
@@ -104,7 +104,7 @@ func (w *work) next(ctx context.Context, after time.Time) error {
 	}
 }
 
-// end stops the work and returns what was done; it may be called again.
+// end stops the work and returns the actions. It is idempotent.
 func (w *work) end() actions {
 	w.stop()
 	w.watch.Stop()
@@ -112,8 +112,8 @@ func (w *work) end() actions {
 	return w.done
 }
 
-// afterLongestGap is how long after a moment the longest time without an action
-// ended, among those that ended after it, and how long that was.
+// afterLongestGap finds the longest gap between actions that ended after began. It returns the
+// gap's end, relative to began, and its length.
 func (a actions) afterLongestGap(began time.Time) (end, longest time.Duration) {
 	last := began
 	for _, at := range a {

@@ -23,7 +23,7 @@ const (
 	localClass = "local-path"
 )
 
-// loadProgram gives all nodes the image moot.example/NAME:v1 of a Go program.
+// loadProgram builds the image moot.example/NAME:v1 from a Go package and loads it on all nodes.
 func (b *Bed) loadProgram(ctx context.Context, name, pkg string) error {
 	binary, err := b.Program(ctx, name, pkg)
 	if err != nil {

@@ -21,20 +21,19 @@ import (
 )
 
 const (
-	// promised is how long clients may be in trouble when a backend's node dies.
+	// promised is how long clients may see errors when a backend's node dies.
 	promised = time.Second
-	// drain is how long a pod that is to end goes on serving, as its users
-	// would have it.
+	// drain is how long a terminating pod keeps serving, as a user would configure it.
 	drain = 5 * time.Second
-	// quiet is how long there has to be no trouble for all to be well again:
-	// more than a try may hang.
+	// quiet is the time without errors that counts as recovered. It is longer than a request can
+	// hang.
 	quiet = 4 * time.Second
 )
 
-// Drop breaks one thing after the other under clients that ask all the time, and
-// tells what they noticed. No connection may fail for the end of a pod in good
-// order nor for restarts of daemons. Where a node dies trouble may last: longer
-// than the promise is told, longer than the bound is an error.
+// Drop injects one fault after another while clients send requests continuously, and prints what
+// they noticed. Graceful pod termination and daemon restarts must not fail any connection. When a
+// node dies, errors for longer than promised are reported, and errors for longer than bound fail
+// the scenario.
 func (b *Bed) Drop(ctx context.Context, bound time.Duration) error {
 	ctx, cancel := context.WithCancel(ctx)
 	d, err := b.openDrop(ctx)
@@ -66,10 +65,10 @@ type drop struct {
 	running        sync.WaitGroup // of clients
 }
 
-// watched is one process that asks.
+// watched is one client process.
 type watched struct {
 	names []string // for each address
-	kept  bool     // over connections that stay open
+	kept  bool     // uses persistent connections
 	http  *http.Client
 	at    string
 }
@@ -119,7 +118,7 @@ func (b *Bed) openDrop(ctx context.Context) (*drop, error) {
 	return d, nil
 }
 
-// deployEach makes a backend on every node: a DaemonSet's stay where they are.
+// deployEach creates a backend on every node. It uses a DaemonSet, so the backends do not move.
 func (d *drop) deployEach(ctx context.Context) error {
 	c, err := d.Client(d.client)
 	if err != nil {
@@ -156,8 +155,7 @@ func (d *drop) serviceOf(ctx context.Context) (*corev1.Service, error) {
 	}, metav1.CreateOptions{})
 }
 
-// backendsReady waits until each of the nodes has its backend, and no other is on
-// its way out.
+// backendsReady waits until each of the nodes has its backend and no other backend is terminating.
 func (d *drop) backendsReady(ctx context.Context, nodes []string) error {
 	return d.eventually(ctx, "backends", func(ctx context.Context) error {
 		pods, err := d.pods(ctx, d.client, "web")
@@ -177,7 +175,7 @@ func (d *drop) backendsReady(ctx context.Context, nodes []string) error {
 	})
 }
 
-// startClients starts those in pods, on the node and outside.
+// startClients starts the clients in pods, on the node and outside the cluster.
 func (d *drop) startClients(ctx context.Context, cluster, nodePort string) error {
 	const inPod, keptInPod = "7001", "7002"
 	m, err := d.Machine(ctx, "outside")
@@ -188,7 +186,7 @@ func (d *drop) startClients(ctx context.Context, cluster, nodePort string) error
 		return d.Dial(ctx, d.client, network, addr)
 	}
 	ask := []string{"ask", "--listen"}
-	// Enough to be led to each backend, with patience to see how long they hang.
+	// Enough connections to reach each backend, with a long timeout to measure how long they hang.
 	hold := []string{"hold", "--conns", "12", "--timeout", "20s", "--listen"}
 	for _, p := range []struct {
 		name, port string
@@ -218,7 +216,7 @@ func (d *drop) startClients(ctx context.Context, cluster, nodePort string) error
 		{local("7004"), append(hold, local("7004"), nodePort), m.Exec, m.Dial, watched{names: []string{"outside, NodePort, kept"}, kept: true}},
 	} {
 		d.running.Go(func() {
-			// Its end before ours shows when it is asked for a report.
+			// If it exits early, the next request for its report fails.
 			_, _ = p.on(ctx, testbed.Command{Argv: append([]string{"testbed-web"}, p.args...)})
 		})
 		d.watch(p.watched, p.at, p.dial)
@@ -236,7 +234,7 @@ func (d *drop) watch(w watched, at string, dial func(context.Context, string, st
 	d.asked = append(d.asked, &w)
 }
 
-// clientPod runs a pod that asks and returns its address.
+// clientPod starts a client pod and returns its address.
 func (d *drop) clientPod(ctx context.Context, name, port string, args []string) (string, error) {
 	c, err := d.Client(d.client)
 	if err != nil {
@@ -268,7 +266,7 @@ func (d *drop) clientPod(ctx context.Context, name, port string, args []string) 
 	return ip, err
 }
 
-// calm waits until no client has had trouble for a while.
+// calm waits until no client has seen an error for a while.
 func (d *drop) calm(ctx context.Context) error {
 	return d.eventually(ctx, "clients without trouble", func(ctx context.Context) error {
 		for _, w := range d.asked {

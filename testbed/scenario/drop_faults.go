@@ -11,21 +11,21 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// What clients may notice of a fault.
+// tolerance is how much clients may notice of a fault.
 type tolerance int
 
 const (
 	nothing     tolerance = iota
-	keptEnd               // connections that are kept end: their pod does
+	keptEnd               // persistent connections end with their pod
 	someTrouble           // for a while
 )
 
-// fault is one thing that breaks, or mends, under the clients.
+// fault is one failure or repair that happens while the clients run.
 type fault struct {
 	what    string
 	allowed tolerance
 	do      func(context.Context) error
-	after   func(context.Context) error // waits until all is as it should be then
+	after   func(context.Context) error // waits for the expected state afterwards
 }
 
 func (d *drop) faults() []fault {
@@ -66,8 +66,8 @@ func (d *drop) faults() []fault {
 	}
 }
 
-// crashLeader crashes the one that led at first. It leads again by then: the
-// daemons of the others are younger.
+// crashLeader crashes the original leader. It is the leader again by then, because the other
+// daemons started later.
 func (d *drop) crashLeader(ctx context.Context) error {
 	if now, err := d.OneLeader(ctx, d.Nodes); err != nil || now != d.leader {
 		return errors.Join(fmt.Errorf("%s leads, not %s", now, d.leader), err)
@@ -105,10 +105,10 @@ func (d *drop) deleteBackend(ctx context.Context) error {
 	return fmt.Errorf("no backend is on %s: %s", d.victim, describe(pods))
 }
 
-// tryFault breaks one thing when all is well, waits until it is again, and tells
-// what each client noticed.
+// tryFault injects one fault into a healthy cluster, waits for recovery, and prints what each
+// client noticed.
 func (d *drop) tryFault(ctx context.Context, f fault, bound time.Duration) error {
-	// Those that are kept are spread over the backends that there are now.
+	// Spread the persistent connections over the current backends.
 	if _, err := d.take(ctx, "/renew"); err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func (d *drop) tryFault(ctx context.Context, f fault, bound time.Duration) error
 	return errors.Join(errs...)
 }
 
-// details tells how the tries of a report failed.
+// details describes how the requests in a report failed.
 func details(r caller.Report) string {
 	text := ""
 	if r.Missed > 0 {
@@ -173,8 +173,8 @@ func details(r caller.Report) string {
 	return text
 }
 
-// stall tells that a client itself stood still: then the machine is too busy for
-// what is measured to mean much.
+// stall describes a stall of the client itself, which means that the host is too busy for reliable
+// measurements.
 func stall(w *watched, r caller.Report) string {
 	if w.kept || r.Stall < promised/2 {
 		return ""
@@ -182,7 +182,7 @@ func stall(w *watched, r caller.Report) string {
 	return fmt.Sprintf("; the client itself stood still for %s", seconds(r.Stall))
 }
 
-// when tells at which moments after the window began the first tries failed.
+// when lists the times of the first failures, relative to the start of the report's period.
 func when(r caller.Report) string {
 	if len(r.Failed) == 0 {
 		return ""

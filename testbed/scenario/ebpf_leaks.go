@@ -12,9 +12,9 @@ import (
 	"github.com/mootkube/moot/testbed/leak"
 )
 
-// Traces has the nodes put eBPF programs and maps wherever they do: Services of
-// several kinds are asked, a daemon is killed, one is stopped, and a node
-// crashes. With [Options.BPF], Run compares what the kernel holds afterwards.
+// Traces makes the nodes load all their eBPF programs and maps: it uses several kinds of Service,
+// kills one daemon, stops another, and crashes a node. With [Options.BPF], Run then checks the
+// kernel for leaked objects.
 func (b *Bed) Traces(ctx context.Context) error {
 	s, err := b.openShop(ctx, 20, 0)
 	if err != nil {
@@ -57,13 +57,13 @@ func (b *Bed) Traces(ctx context.Context) error {
 	return nil
 }
 
-// objects counts what the kernel holds.
+// objects counts the eBPF objects in a snapshot.
 func objects(s leak.Snapshot) string {
 	return fmt.Sprintf("%d programs, %d maps, %d links", len(s["bpf program"]), len(s["bpf map"]), len(s["bpf link"]))
 }
 
-// sameBPF waits until the kernel holds no eBPF object that it did not hold
-// before: it frees them some time after their last reference went.
+// sameBPF waits until the kernel has no eBPF objects that it did not have before. The kernel frees
+// them some time after their last reference is dropped.
 func (b *Bed) sameBPF(ctx context.Context, before leak.Snapshot) error {
 	down, err := leak.BPF()
 	if err != nil {

@@ -20,15 +20,15 @@ const (
 	leaseDuration = 4 * time.Second
 	renewDeadline = 2 * time.Second
 	retryPeriod   = 500 * time.Millisecond
-	// leaseDeadline is how long after its last renewal a client takes itself for the
-	// leader. Another may take the Lease a second before it runs out, for it cannot
-	// tell renewals within a second apart.
+	// leaseDeadline is how long after its last renewal a client considers itself the leader.
+	// Another client may take the Lease a second before it expires, because it cannot distinguish
+	// renewals within the same second.
 	leaseDeadline = retryPeriod + renewDeadline
 	leadFor       = 2 * time.Second
 )
 
-// elect takes part in elections until stop. As a leader it steps down after a
-// moment, and is another candidate from then on.
+// elect takes part in elections until stop. A leader steps down after a moment and continues under
+// a new identity.
 func (c *client) elect(stop context.Context) error {
 	stop = klog.NewContext(stop, logr.Discard())
 	for round := 0; stop.Err() == nil; round++ {
@@ -62,14 +62,13 @@ func (c *client) elect(stop context.Context) error {
 	return nil
 }
 
-// recordedLeases is what client-go's leader election calls. The value of a Lease is
-// its holder.
+// recordedLeases records the calls of client-go's leader election. A Lease's value is its holder.
 type recordedLeases struct {
 	coordinationclient.LeaseInterface // nil: the elections make no other calls than those below
 	*client
 }
 
-// Leases returns the calls, which are for the observers' namespace.
+// Leases returns l, which always uses the observers' namespace.
 func (l recordedLeases) Leases(string) coordinationclient.LeaseInterface { return l }
 
 func (l recordedLeases) do(ctx context.Context, op history.Op, lease *coordinationv1.Lease, request func(context.Context, coordinationclient.LeaseInterface) (*coordinationv1.Lease, error)) (result *coordinationv1.Lease, err error) {
@@ -99,7 +98,7 @@ func (l recordedLeases) Get(ctx context.Context, name string, o metav1.GetOption
 	})
 }
 
-// Create makes a Lease.
+// Create creates a Lease.
 func (l recordedLeases) Create(ctx context.Context, lease *coordinationv1.Lease, o metav1.CreateOptions) (*coordinationv1.Lease, error) {
 	return l.do(ctx, history.Create, lease, func(ctx context.Context, api coordinationclient.LeaseInterface) (*coordinationv1.Lease, error) {
 		return api.Create(ctx, lease, o)

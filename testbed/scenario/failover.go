@@ -13,15 +13,14 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// DeadNode crashes a node that runs pods of a Deployment and does not lead, and
-// measures when every other node has taken it out of the Service, and when the
-// pods run elsewhere. It does so in rounds.
+// DeadNode crashes a follower that runs pods of a Deployment. It measures when all other nodes have
+// removed it from the Service, and when the pods run elsewhere. It repeats this for several rounds.
 func (b *Bed) DeadNode(ctx context.Context, rounds int) error {
 	s, err := b.space(ctx, "dead-node", b.Nodes[0])
 	if err != nil {
 		return err
 	}
-	// As many as nodes: the scheduler spreads them.
+	// One replica per node; the scheduler spreads them.
 	if err := s.deploy(ctx, b.Nodes[0], "web", int32(len(b.Nodes))); err != nil {
 		return err
 	}
@@ -55,7 +54,7 @@ func (b *Bed) DeadNode(ctx context.Context, rounds int) error {
 	return s.end(ctx, b.Nodes[0])
 }
 
-// follower is a node that runs a pod of the Deployment and does not lead.
+// follower returns a node that runs a pod of the Deployment and is not the leader.
 func (s *space) follower(ctx context.Context, name string) (string, error) {
 	leader, err := s.OneLeader(ctx, s.Nodes)
 	if err != nil {
@@ -114,8 +113,7 @@ func (s *space) crashAndWatch(ctx context.Context, victim, name string) (gone, m
 	return gone, moved, err
 }
 
-// outOfService waits until no EndpointSlice, as one node has it, names a ready
-// endpoint on another.
+// outOfService waits until no EndpointSlice on via has a ready endpoint on victim.
 func (s *space) outOfService(ctx context.Context, via, victim, name string) error {
 	c, err := s.Client(via)
 	if err != nil {
@@ -140,18 +138,17 @@ func (s *space) outOfService(ctx context.Context, via, victim, name string) erro
 	})
 }
 
-// Ways a leader may go.
+// Ways to lose the leader.
 const (
 	LeaderCrash = "crash" // of the node
 	LeaderKill  = "kill"  // of the daemon
 	LeaderStop  = "stop"  // of the daemon, by SIGTERM
-	LeaderLeave = "leave" // of the node, for good; it comes back as a new machine
+	LeaderLeave = "leave" // of the node, permanently; it rejoins as a new machine
 )
 
-// LeaderGoes measures how long after the leader has begun to go, in one of the
-// ways, the controllers act again: new Deployments are made all the time, and
-// the longest time without a new ReplicaSet ends with the next leader's first
-// action. It does so in rounds.
+// LeaderGoes removes the leader in the given way and measures how long it takes until the
+// controllers act again. It creates Deployments continuously; the longest gap between new
+// ReplicaSets ends with the next leader's first action. It repeats this for several rounds.
 func (b *Bed) LeaderGoes(ctx context.Context, way string, rounds int) error {
 	var acted, idle, named []time.Duration
 	for range rounds {
@@ -169,8 +166,8 @@ func (b *Bed) LeaderGoes(ctx context.Context, way string, rounds int) error {
 // handover is how long one change of leaders took.
 type handover struct {
 	acted time.Duration // until the next leader's first action
-	idle  time.Duration // without an action of either: one that goes in good order acts until it hands over
-	named time.Duration // until all survivors named the next
+	idle  time.Duration // with no action by either; a leader that stops gracefully acts until it hands over
+	named time.Duration // until all survivors agreed on the next leader
 }
 
 func (b *Bed) leaderGoes(ctx context.Context, way string) (took handover, err error) {
@@ -196,7 +193,7 @@ func (b *Bed) leaderGoes(ctx context.Context, way string) (took handover, err er
 	g, gctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		var err error
-		back, err = b.remove(ctx, old, way) // which is for longer than the group
+		back, err = b.remove(ctx, old, way) // back is called after the group has ended
 		return err
 	})
 	g.Go(func() error {
@@ -220,7 +217,7 @@ func (b *Bed) leaderGoes(ctx context.Context, way string) (took handover, err er
 	return took, s.end(ctx, rest[0])
 }
 
-// remove takes a node, or its daemon, away and returns how to bring it back.
+// remove takes down a node or its daemon, and returns a function that brings it back.
 func (b *Bed) remove(ctx context.Context, node, way string) (back func() error, err error) {
 	back = func() error { return b.Start(ctx, node) }
 	switch way {
@@ -237,7 +234,7 @@ func (b *Bed) remove(ctx context.Context, node, way string) (back func() error, 
 	return nil, fmt.Errorf("no way %q", way)
 }
 
-// rejoin brings a node that has left back as a new machine of the same name.
+// rejoin adds a node that has left as a new machine with the same name.
 func (b *Bed) rejoin(ctx context.Context, node string) error {
 	if err := b.Wipe(ctx, node); err != nil {
 		return err
@@ -250,7 +247,7 @@ func (b *Bed) rejoin(ctx context.Context, node string) error {
 	return b.LoadWebImage(ctx)
 }
 
-// uids tells where the pods of a Deployment are and since when.
+// uids maps each pod's UID to its node, container IDs and restart counts.
 func uids(pods []corev1.Pod) map[string]string {
 	out := map[string]string{}
 	for _, p := range pods {

@@ -19,13 +19,13 @@ import (
 //go:embed hosts.sh firewalls
 var hostsFiles embed.FS
 
-// hostsScript is hosts.sh after the variables with the rules.
+// hostsScript returns hosts.sh, preceded by variables that hold the firewall rules.
 func hostsScript() string {
 	var script strings.Builder
 	for _, name := range []string{"ufw.ip", "ufw.ip6", "firewalld.nft", "nftables.nft"} {
 		rules, err := hostsFiles.ReadFile("firewalls/" + name)
 		if err != nil {
-			panic(err) // it is built in
+			panic(err) // the files are embedded
 		}
 		fmt.Fprintf(&script, "%s='%s'\n", strings.ReplaceAll(name, ".", "_"), rules)
 	}
@@ -37,11 +37,10 @@ func hostsScript() string {
 	return script.String()
 }
 
-// firewalls are those whose rules the machine gets, one after the other. The
-// script takes the first unless it is told another.
+// firewalls lists the rule sets that are tested in turn. The script defaults to the first.
 var firewalls = []string{"ufw", "firewalld", "nftables"}
 
-// hostsWithin bounds the wait for what should be so in seconds.
+// hostsWithin bounds the wait for conditions that should take seconds.
 const hostsWithin = time.Minute
 
 const (
@@ -81,14 +80,13 @@ type hosts struct {
 	*Bed
 	node     string
 	firewall string
-	addr     netip.Addr // the node's, now
+	addr     netip.Addr // the node's current address
 	outside  place
 }
 
-// Hosts makes a node of a machine with a usual firewall, reloads that, gives the
-// node another address, removes it, and compares the machine with what it was
-// like before; with each firewall. What fails is noted, and the rest is tried all
-// the same.
+// Hosts runs these steps for each common firewall: join a machine, reload its firewall, change its
+// address, remove it, and compare the machine with its original state. It records failures and
+// continues.
 func (b *Bed) Hosts(ctx context.Context) error {
 	m, err := b.Machine(ctx, "outside")
 	if err != nil {
@@ -98,7 +96,7 @@ func (b *Bed) Hosts(ctx context.Context) error {
 	if h.addr, err = b.Addr(h.node); err != nil {
 		return err
 	}
-	// A new machine, which is looked at before its daemon starts for the first time.
+	// Use a new machine, and record its state before its daemon first starts.
 	if err := errors.Join(b.Wipe(ctx, h.node), b.UseDaemon("/bin/sh", "-c", hostsScript(), "hosts", "up")); err != nil {
 		return err
 	}
@@ -113,7 +111,7 @@ func (b *Bed) Hosts(ctx context.Context) error {
 	return errors.Join(failed...)
 }
 
-// start makes a node of the machine, with the next firewall if it was one before.
+// start turns the machine into a node. With again, it uses the next firewall.
 func (h *hosts) start(ctx context.Context, again bool) error {
 	if again {
 		if _, err := h.on(ctx, h.node, nil, "sh", "-c", "nft flush ruleset; echo "+h.firewall+" >/var/tmp/firewall"); err != nil {
@@ -128,7 +126,7 @@ func (h *hosts) start(ctx context.Context, again bool) error {
 
 func (h *hosts) try(ctx context.Context) error {
 	first, other := h.addr, h.addr.As4()
-	other[3] = 199 // which no machine of the testbed has
+	other[3] = 199 // unused in the testbed
 	var failed []error
 	for _, p := range []part{
 		{"pods and ports", h.deploy},
@@ -171,7 +169,7 @@ func (h *hosts) script(ctx context.Context, args ...string) (string, error) {
 }
 
 func (h *hosts) deploy(ctx context.Context) (string, error) {
-	err := h.eventually(ctx, "make pods", func(ctx context.Context) error { // refused until the namespace has its account
+	err := h.eventually(ctx, "make pods", func(ctx context.Context) error { // refused until the namespace has its service account
 		var out bytes.Buffer
 		code, err := h.Exec(ctx, h.node, testbed.Command{
 			Argv: []string{"kubectl", "apply", "-f", "-"}, Stdin: strings.NewReader(hostsPods), Stdout: &out, Stderr: &out,
@@ -190,8 +188,7 @@ func (h *hosts) deploy(ctx context.Context) (string, error) {
 	return h.serves(ctx)
 }
 
-// serves waits until everything about pods and their ports works, and names what
-// does not.
+// serves waits until all checks of pods and their ports pass, and names those that fail.
 func (h *hosts) serves(ctx context.Context) (string, error) {
 	client := (&space{Bed: h.Bed, name: "default"}).podPlace(h.node, "client")
 	addr := func(port int32) string { return "http://" + net.JoinHostPort(h.addr.String(), fmt.Sprint(port)) + "/" }
@@ -201,7 +198,7 @@ func (h *hosts) serves(ctx context.Context) (string, error) {
 			return err
 		},
 		"the API from a pod": func(ctx context.Context) error {
-			// It speaks TLS, and says so.
+			// The API server responds that it expects TLS.
 			out, err := client.run(ctx, "get", "http://10.43.0.1:443/")
 			if strings.Contains(out, "HTTPS server") || err != nil && strings.Contains(err.Error(), "400") {
 				return nil
@@ -220,7 +217,7 @@ func (h *hosts) serves(ctx context.Context) (string, error) {
 	began := time.Now()
 	var errs []error
 	for _, what := range slices.Sorted(maps.Keys(checks)) {
-		// Each is tried at least once, however long those before it took.
+		// Run each check at least once, however long the earlier ones took.
 		if checks[what](ctx) != nil {
 			errs = append(errs, h.eventually(patience, what, checks[what]))
 		}
@@ -236,7 +233,7 @@ func get(ctx context.Context, from place, url string) error {
 	return err
 }
 
-// move gives the machine another address, as a router does that has forgotten it.
+// move gives the machine another address, like a router that has lost its DHCP lease.
 func (h *hosts) move(ctx context.Context, to netip.Addr) (string, error) {
 	if err := h.Readdress(h.node, to); err != nil {
 		return "", err
@@ -254,7 +251,7 @@ func (h *hosts) move(ctx context.Context, to netip.Addr) (string, error) {
 	return fmt.Sprintf("Ready after %s; %s", seconds(took), measured), err
 }
 
-// reset removes the node and compares the machine with what it was like before.
+// reset removes the node and compares the machine with its original state.
 func (h *hosts) reset(ctx context.Context) (string, error) {
 	out, err := h.on(ctx, h.node, nil, "moot", "reset", "--yes")
 	if err != nil {
@@ -278,7 +275,7 @@ func (h *hosts) reset(ctx context.Context) (string, error) {
 	return fmt.Sprintf("the machine is as it was, in %d facts", strings.Count(is, "\n")), err
 }
 
-// compare lists the lines that are in one snapshot alone.
+// compare lists the lines that are in only one of the snapshots.
 func compare(was, is string) []string {
 	count := map[string]int{}
 	for line := range strings.Lines(is) {

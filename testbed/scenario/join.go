@@ -15,14 +15,13 @@ import (
 
 const (
 	joinWriters = 16
-	joinPage    = 1000 // objects in one answer
-	memoryLooks = 12   // at a daemon's memory, without finding less
+	joinPage    = 1000 // objects per list response
+	memoryLooks = 12   // samples of a daemon's memory without a new minimum
 )
 
-// Join writes objects of some size through the first node and has the last one
-// leave and come back as a new machine, in rounds. It measures how long the
-// copy of the cluster's state takes there, and all until the node is ready, and
-// counts the objects through the new node's API.
+// Join writes objects through the first node. Then, in each round, the last node leaves and rejoins
+// as a new machine. Join measures the time to copy the cluster's state and the time until the node
+// is ready, and counts the objects through the new node's API.
 func (b *Bed) Join(ctx context.Context, objects, size, rounds int) error {
 	via, joiner := b.Nodes[0], b.Nodes[len(b.Nodes)-1]
 	s, err := b.space(ctx, "join", via)
@@ -72,11 +71,11 @@ func (b *Bed) Join(ctx context.Context, objects, size, rounds int) error {
 		}
 		b.Printf("%s: the daemon holds %d objects of %d bytes with %d MB of anonymous memory", node, objects, size, n>>20)
 	}
-	return nil // the namespace goes with the cluster: to delete so much takes minutes
+	return nil // the namespace is removed with the cluster; deleting it would take minutes
 }
 
-// settledMemory returns the anonymous memory of a node's daemon, in bytes, once
-// it has not sunk for a while.
+// settledMemory returns the anonymous memory of a node's daemon, in bytes, once it has stopped
+// falling.
 func (b *Bed) settledMemory(ctx context.Context, node string) (int64, error) {
 	lowest, looks := int64(math.MaxInt64), 0
 	err := b.every(ctx, 5*time.Second, "memory of "+node+" settles", func(ctx context.Context) error {
@@ -99,7 +98,7 @@ func (b *Bed) settledMemory(ctx context.Context, node string) (int64, error) {
 	return lowest, err
 }
 
-// fill creates the objects, some at a time.
+// fill creates the objects concurrently.
 func (s *space) fill(ctx context.Context, via string, objects, size int) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for w := range joinWriters {
@@ -116,7 +115,7 @@ func (s *space) fill(ctx context.Context, via string, objects, size int) error {
 	return g.Wait()
 }
 
-// filler is data of about size bytes, half of it random text, the rest alike.
+// filler returns about size bytes of data: half random text, half repetitive.
 func filler(rnd *rand.Rand, size int) map[string]string {
 	random := make([]byte, size*3/8)
 	for i := range random {
@@ -126,7 +125,7 @@ func filler(rnd *rand.Rand, size int) map[string]string {
 	return map[string]string{"random": base64.StdEncoding.EncodeToString(random), "plain": string(plain[:size/2])}
 }
 
-// count counts the objects as a node has them.
+// count counts the objects on a node.
 func (s *space) count(ctx context.Context, via string) (int, error) {
 	c, err := s.Client(via)
 	if err != nil {
@@ -149,7 +148,7 @@ func (s *space) count(ctx context.Context, via string) (int, error) {
 	}
 }
 
-// partTook is how long a part of a node's daemon took to become ready.
+// partTook returns how long a component of a node's daemon took to become ready.
 func (b *Bed) partTook(ctx context.Context, node, part string) (time.Duration, error) {
 	m, err := b.Membership(ctx, node)
 	if err != nil {

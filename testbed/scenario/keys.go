@@ -31,7 +31,7 @@ func (b *Bed) keysOf(node string) (nodeKeys, error) {
 	return keys, err
 }
 
-// tryKeys tries each credential at the port of each node that it is for.
+// tryKeys tries each credential on the matching port of each node.
 func (b *Bed) tryKeys(ctx context.Context, keys nodeKeys, nodes []string, welcome bool) error {
 	certs := map[string]tls.Certificate{}
 	for _, name := range []string{"admin", "peer", "front-proxy-client"} {
@@ -68,7 +68,7 @@ func (b *Bed) tryKeys(ctx context.Context, keys nodeKeys, nodes []string, welcom
 func (b *Bed) fetch(ctx context.Context, url string, header http.Header, certs ...tls.Certificate) error {
 	always := func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 		return &append(certs, tls.Certificate{})[0], nil
-	} // whichever authorities the server names
+	} // whichever CAs the server names
 	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{
 		DisableKeepAlives: true,
 		TLSClientConfig:   &tls.Config{GetClientCertificate: always, InsecureSkipVerify: true}, //nolint:gosec // who answers does not matter
@@ -92,7 +92,8 @@ func (b *Bed) fetch(ctx context.Context, url string, header http.Header, certs .
 	return nil
 }
 
-// greet opens a stream of the membership: a member's stays open until it has said something.
+// greet opens a gossip stream. The server keeps a member's stream open until the member sends
+// something.
 func (b *Bed) greet(ctx context.Context, cert tls.Certificate, addr string) error {
 	raw, err := b.Dial(ctx, "", "tcp", addr)
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// ledger keeps the writes that were acknowledged: fields of ConfigMaps that
-// nobody writes twice, and counters that one writer alone moves up.
+// ledger records acknowledged writes: ConfigMap fields that are written once, and counters that a
+// single writer increments.
 type ledger struct {
 	mu       sync.Mutex
 	fields   map[[2]string]string // object and field: value
@@ -40,8 +40,7 @@ func (l *ledger) size() int {
 	return len(l.fields)
 }
 
-// missing compares the ledger with what a node has, and lists what is neither
-// there nor a listed conflict.
+// missing lists the ledger's writes that a node neither has nor lists as conflicts.
 func (l *ledger) missing(ctx context.Context, s *space, node string) (missing []string, listed int, err error) {
 	c, err := s.Client(node)
 	if err != nil {

@@ -18,24 +18,24 @@ import (
 )
 
 const (
-	machineUnneeded  = 15 * time.Second // a machine that is not needed goes after it
-	machineProvision = time.Minute      // in which a new one has to join
+	machineUnneeded  = 15 * time.Second // until an unneeded machine is removed
+	machineProvision = time.Minute      // time limit for a new machine to join
 )
 
-// machines is a cluster that orders and removes a machine.
+// machines is a cluster that provisions and removes a machine.
 type machines struct {
 	*space
 	via      string
-	members  []string    // that stay
-	spare    string      // comes and goes
+	members  []string    // permanent nodes
+	spare    string      // the node that is added and removed
 	stray    atomic.Bool // the machine does not join when it is switched on
 	provider *provider.Provider
-	image    string // file of the web app's
+	image    string // the web app's image file
 }
 
-// Machines has the last node leave and gives its machine to a provider. The cluster orders it
-// for a pod that has no place, and removes it when it is idle, although the leader crashes
-// meanwhile; also after the provider has failed, and after a machine never joined.
+// Machines removes the last node and gives its machine to a provider. The cluster must provision it
+// for an unschedulable pod and remove it when it is idle, even though the leader crashes meanwhile.
+// This must also work after a provider failure, and after a machine never joined.
 func (b *Bed) Machines(ctx context.Context) (err error) {
 	s, err := b.space(ctx, "machines", b.Nodes[0])
 	if err != nil {
@@ -82,8 +82,8 @@ func (b *Bed) Machines(ctx context.Context) (err error) {
 	})
 }
 
-// prepare fills the members with pods, two on each, and takes the spare machine out of the
-// cluster. It returns what that was like as a Node.
+// prepare fills each member with two pods and removes the spare machine from the cluster. It
+// returns that machine's former Node object.
 func (m *machines) prepare(ctx context.Context) ([]byte, error) {
 	api, err := m.Client(m.via)
 	if err != nil {
@@ -119,8 +119,8 @@ func (m *machines) prepare(ctx context.Context) ([]byte, error) {
 	return like.Marshal()
 }
 
-// switchOn starts the machine. It has the web app's image before its node takes pods, as
-// machines of a cloud can.
+// switchOn starts the machine. It gets the web app's image before it accepts pods, like a cloud
+// machine with preloaded images.
 func (m *machines) switchOn(ctx context.Context, machine string) error {
 	if m.stray.Load() {
 		return nil
@@ -162,8 +162,8 @@ func (m *machines) placed(ctx context.Context, began time.Time) (string, error) 
 	return fmt.Sprintf("a new machine joined and ran the pod after %s", seconds(took)), m.WaitWhole(ctx, m.Nodes)
 }
 
-// shrink leaves pods for which the members have room. The leader begins to remove the
-// machine, and the next one ends that.
+// shrink scales down until the pods fit on the members. The leader starts to remove the machine,
+// and the next leader finishes.
 func (m *machines) shrink(ctx context.Context) (string, error) {
 	if err := m.scale(ctx, m.via, "web", 2); err != nil {
 		return "", err
@@ -222,7 +222,7 @@ func (m *machines) shrink(ctx context.Context) (string, error) {
 		m.WaitWhole(ctx, m.members)
 }
 
-// fails needs the machine again, of a provider that has none.
+// fails requests the machine again while the provider has none.
 func (m *machines) fails(ctx context.Context) (string, error) {
 	const why = "no machines are left in this region"
 	m.provider.Break(why)
@@ -237,7 +237,7 @@ func (m *machines) fails(ctx context.Context) (string, error) {
 	return "moot status and an Event say why", nil
 }
 
-// strays waits until the machine has had its time to join.
+// strays waits until the machine's time to join has run out.
 func (m *machines) strays(ctx context.Context) (string, error) {
 	if err := m.says(ctx, "did not join within"); err != nil {
 		return "", err
@@ -248,7 +248,7 @@ func (m *machines) strays(ctx context.Context) (string, error) {
 
 func (m *machines) joins(ctx context.Context) (string, error) { return m.placed(ctx, time.Now()) }
 
-// says waits until the user is told something on every node, and by an Event.
+// says waits until every node and an Event report a message.
 func (m *machines) says(ctx context.Context, what string) error {
 	return m.eventually(ctx, "being told "+what, func(ctx context.Context) error {
 		for _, node := range m.members {

@@ -14,18 +14,18 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// majority is what runs while most of the nodes go.
+// majority is the workload that runs while most nodes fail.
 type majority struct {
 	*space
 	apps []string // Deployments
 	last string   // the node that stays
 }
 
-// Majority crashes all nodes but the last at the same moment, as the README has
-// it: the last serves kubectl and runs all Deployments, also those whose only pod
-// was elsewhere. The pods of a Job are not started twice. Then all come back.
-// Within bounds the time until the Deployments are complete; it is far longer
-// than promised, as the machine may be busy, and the figure is printed.
+// Majority crashes all nodes except last at once, as in the README. The last node must serve
+// kubectl and run all Deployments, including those whose only pod was elsewhere. A Job's pods must
+// not start twice. Then all nodes return. The Deployments must be complete in the time given by
+// within. That is far longer than promised, because the host may be busy; the measured time is
+// printed.
 func (b *Bed) Majority(ctx context.Context, last string, within time.Duration) error {
 	m, err := b.fill(ctx, "majority", last)
 	if err != nil {
@@ -79,7 +79,7 @@ func (b *Bed) fill(ctx context.Context, name, last string) (*majority, error) {
 		return nil, err
 	}
 	for _, node := range b.Nodes {
-		// Where it starts, not where it has to stay.
+		// The pod starts on this node but may move.
 		name := "only-on-" + node
 		if err := s.deployOn(ctx, last, name, node); err != nil {
 			return nil, err
@@ -99,7 +99,7 @@ func (b *Bed) fill(ctx context.Context, name, last string) (*majority, error) {
 	return m, err
 }
 
-// jobRuns waits until all pods of the Job are ready on some nodes.
+// jobRuns waits until all pods of the Job are ready on the given nodes.
 func (m *majority) jobRuns(ctx context.Context, nodes []string) error {
 	return m.eventually(ctx, "the Job's pods", func(ctx context.Context) error {
 		pods, err := m.pods(ctx, m.last, "job")
@@ -147,7 +147,7 @@ func (s *space) job(ctx context.Context, via, name string, pods int32) error {
 	return nil
 }
 
-// complete waits until all Deployments have what they declare on some nodes.
+// complete waits until all Deployments have their desired replicas on the given nodes.
 func (m *majority) complete(ctx context.Context, nodes []string) error {
 	for _, app := range m.apps {
 		if err := m.settle(ctx, m.last, app, nodes); err != nil {
@@ -157,8 +157,8 @@ func (m *majority) complete(ctx context.Context, nodes []string) error {
 	return nil
 }
 
-// lastRunsAll waits until the last node serves, says that the others are not
-// ready, and runs all Deployments.
+// lastRunsAll waits until the last node serves the API, reports the others as not ready, and runs
+// all Deployments.
 func (m *majority) lastRunsAll(ctx context.Context, crashed []string, began time.Time, within time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, within, fmt.Errorf("not within %s of the crash", within))
 	defer cancel()
@@ -188,7 +188,7 @@ func (m *majority) lastRunsAll(ctx context.Context, crashed []string, began time
 	return m.outside(m.last)(ctx)
 }
 
-// jobWaits is an error if a pod of the Job was deleted or replaced.
+// jobWaits returns an error if a pod of the Job was deleted or replaced.
 func (m *majority) jobWaits(ctx context.Context, before []corev1.Pod) error {
 	return m.eventually(ctx, "the Job's pods on "+m.last, func(ctx context.Context) error {
 		now, err := m.pods(ctx, m.last, "job")
@@ -207,8 +207,8 @@ func namesOf(pods []corev1.Pod) (out []string) {
 	return out
 }
 
-// Asleep pauses all nodes at once for a while, as the host of their virtual
-// machines might be, and then the leader alone. Awake again they move nothing.
+// Asleep pauses all nodes at once, as if their hypervisor were suspended, and then only the leader.
+// No pod may move when they resume.
 func (b *Bed) Asleep(ctx context.Context, pause, watchFor time.Duration) error {
 	leader, err := b.OneLeader(ctx, b.Nodes)
 	if err != nil {
@@ -264,7 +264,7 @@ func (b *Bed) Asleep(ctx context.Context, pause, watchFor time.Duration) error {
 	return m.end(ctx, rest[0])
 }
 
-// running tells where all pods are and since when.
+// running describes each pod's node and containers, to detect moves and restarts.
 func (m *majority) running(ctx context.Context) (map[string]string, error) {
 	all := map[string]string{}
 	for _, app := range append([]string{"job"}, m.apps...) {

@@ -17,12 +17,12 @@ import (
 
 const (
 	dnsIP     = "10.43.0.10" // of the Service of all DNS servers
-	cornerIP  = "192.0.2.77" // what the stub domain's server says to everything
+	cornerIP  = "192.0.2.77" // the stub domain server's answer to every query
 	customMap = "coredns-custom"
 )
 
-// names is a pod on each node behind Services of several kinds, whose names are
-// looked up from these pods.
+// names has a pod on each node behind several kinds of Service. The pods look up the Services'
+// names.
 type names struct {
 	*space
 	via     string
@@ -31,10 +31,10 @@ type names struct {
 	ips     map[string]string // by node, its pod's address
 }
 
-// Names looks up names of every kind from a pod on each node. Then the leader
-// crashes, and a node is cut off from all others: how long is its pod handed out
-// elsewhere, and do names resolve on the one that is alone? Last, a daemon stops
-// and starts: is every question answered meanwhile?
+// Names looks up every kind of DNS name from a pod on each node. Then it crashes the leader and
+// isolates a node. It measures how long the other nodes keep returning the lost node's pod, and
+// checks that names resolve on the isolated node. Finally it restarts a daemon and checks that
+// every query is answered meanwhile.
 func (b *Bed) Names(ctx context.Context) (err error) {
 	n, err := b.openNames(ctx)
 	if err != nil {
@@ -132,7 +132,7 @@ func (b *Bed) openNames(ctx context.Context) (*names, error) {
 	return n, n.findPods(ctx)
 }
 
-// close takes back what was changed outside the namespace, too.
+// close also undoes the changes outside the namespace.
 func (n *names) close(ctx context.Context) error {
 	c, err := n.Client(n.via)
 	if err != nil {
@@ -150,7 +150,7 @@ func (n *names) close(ctx context.Context) error {
 func (n *names) findPods(ctx context.Context) error {
 	return n.eventually(ctx, "a pod on every node", func(ctx context.Context) error {
 		n.pods, n.ips = map[string]string{}, map[string]string{}
-		for _, via := range n.Nodes { // as each node has it: each answers by its own
+		for _, via := range n.Nodes { // check every node, because each answers from its own replica
 			pods, err := n.space.pods(ctx, via, "web")
 			if err != nil {
 				return err
@@ -172,7 +172,7 @@ func (n *names) findPods(ctx context.Context) error {
 
 func (n *names) full(name string) string { return name + "." + n.name + ".svc.cluster.local." }
 
-// query asks from the pod on a node.
+// query sends a DNS query from the pod on a node.
 func (n *names) query(ctx context.Context, node, kind, name string) ([]string, error) {
 	out, err := n.podPlace(node, n.pods[node]).run(ctx, "query", kind, name)
 	if err != nil || out == "" {
@@ -193,7 +193,7 @@ func (n *names) answers(ctx context.Context, node, kind, name string, want ...st
 	return nil
 }
 
-// headless checks all answers that lead to the pods themselves.
+// headless checks all records that point directly to the pods.
 func (n *names) headless(ctx context.Context, node string, on []string) error {
 	var addresses, services []string
 	for _, other := range on {
@@ -207,7 +207,7 @@ func (n *names) headless(ctx context.Context, node string, on []string) error {
 	return n.answers(ctx, node, "SRV", "_http._tcp."+n.full("all"), services...)
 }
 
-// cluster checks names that every node can tell by itself.
+// cluster checks the names that every node resolves itself.
 func (n *names) cluster(ctx context.Context, node string) error {
 	for _, q := range []struct{ kind, name, want string }{
 		{"A", n.full("web"), "A " + n.service},
@@ -231,7 +231,7 @@ func (n *names) cluster(ctx context.Context, node string) error {
 	return nil
 }
 
-// forwarded checks names that another server tells.
+// forwarded checks the names that are forwarded to another server.
 func (n *names) forwarded(ctx context.Context, node string) error {
 	for _, name := range []string{"www.corner.test", "www.outside.test"} {
 		if err := n.answers(ctx, node, "A", name, "A "+cornerIP); err != nil {
@@ -255,7 +255,7 @@ func (n *names) resolveAll(ctx context.Context) error {
 	return nil
 }
 
-// leftOut waits until the answers of a node lead to pods on some nodes alone.
+// leftOut waits until a node's answers contain only pods on the given nodes.
 func (n *names) leftOut(ctx context.Context, node string, on []string, began time.Time) (took time.Duration, err error) {
 	err = n.every(ctx, 20*time.Millisecond, "pods on "+strings.Join(on, " ")+" alone on "+node, func(ctx context.Context) error {
 		return n.headless(ctx, node, on)
@@ -263,7 +263,7 @@ func (n *names) leftOut(ctx context.Context, node string, on []string, began tim
 	return time.Since(began), err
 }
 
-// crash takes power from a node, and looks how long the others hand its pod out.
+// crash crashes a node and measures how long the others keep returning its pod.
 func (n *names) crash(ctx context.Context, victim string) error {
 	rest := n.Others(victim)
 	began := time.Now()
@@ -293,7 +293,7 @@ func (n *names) crash(ctx context.Context, victim string) error {
 	return n.Start(ctx, victim)
 }
 
-// isolate cuts a node off from all others.
+// isolate partitions a node from all others.
 func (n *names) isolate(ctx context.Context, lone string) error {
 	rest := n.Others(lone)
 	began := time.Now()
@@ -323,8 +323,8 @@ func (n *names) isolate(ctx context.Context, lone string) error {
 	return n.Heal(ctx)
 }
 
-// restart stops a node's daemon and starts it again, while a client on the node
-// asks without end, and tries no question twice.
+// restart restarts a node's daemon while a client on the node sends queries continuously, without
+// retries.
 func (n *names) restart(ctx context.Context, node string) error {
 	asking, end := context.WithCancel(ctx)
 	defer end()

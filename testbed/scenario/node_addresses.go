@@ -13,13 +13,13 @@ import (
 const (
 	// movedWithin is how long a node may take to be Ready at another address.
 	movedWithin = time.Minute
-	// keptFor is longer than a daemon waits before it leaves an address.
+	// keptFor is longer than a daemon waits before it gives up an address.
 	keptFor = 25 * time.Second
 )
 
-// Addresses gives nodes other addresses in the ways in which that happens, and waits
-// until they are one cluster again whose API servers reach all kubelets. The daemons
-// find their addresses themselves, and are told to use a proxy that refuses them.
+// Addresses changes the nodes' addresses in several realistic ways. Each time it waits until they
+// form one cluster and the API servers reach all kubelets. The daemons detect their own addresses,
+// and are configured with a proxy that refuses connections.
 func (b *Bed) Addresses(ctx context.Context) error {
 	s, err := b.openShop(ctx, 1, 1)
 	if err != nil {
@@ -41,7 +41,7 @@ func (b *Bed) Addresses(ctx context.Context) error {
 // moving is a cluster whose nodes get other addresses.
 type moving struct{ *shop }
 
-// readdress gives the node of an index another address, which no machine has had.
+// readdress gives the i-th node a new address that no machine has used.
 func (m *moving) readdress(i, round int) error {
 	node := m.Nodes[i]
 	before, err := m.Addr(node)
@@ -56,7 +56,7 @@ func (m *moving) readdress(i, round int) error {
 	return m.Readdress(node, netip.AddrFrom4(to))
 }
 
-// readyAt is an error unless a member holds a node Ready at its address.
+// readyAt returns an error unless via reports the node as Ready at its address.
 func (b *Bed) readyAt(ctx context.Context, via, node string) error {
 	addr, err := b.Addr(node)
 	if err != nil {
@@ -94,14 +94,14 @@ func (m *moving) together(ctx context.Context) error {
 	return nil
 }
 
-// carried is a cluster that was moved: no member knows where another is, and says
-// what to do. Then all but the first are told where that one is.
+// carried moves the whole cluster, so no member knows another's address and each prints advice.
+// Then all other nodes are given the first node's address.
 func (m *moving) carried(ctx context.Context) (string, error) {
 	if err := m.Stop(ctx, m.Nodes...); err != nil {
 		return "", err
 	}
 	proxy := "http://" + m.machine.Addr.String() + ":3128" // nobody listens there
-	// Of the testbed's flags, --node-ip is left out.
+	// Use the testbed's flags, except --node-ip.
 	err := m.UseDaemon("/usr/bin/env", "HTTPS_PROXY="+proxy, "HTTP_PROXY="+proxy, "sh", "-c", `exec moot up "$1" "$2" "$3" "$4"`, "moot")
 	if err != nil {
 		return "", err
@@ -147,7 +147,7 @@ func (m *moving) carried(ctx context.Context) (string, error) {
 	return "one cluster, all Ready, " + seconds(time.Since(began)) + " after the others were started with --join", err
 }
 
-// renewed is a router that has forgotten a machine, and gives it another address.
+// renewed simulates a router that has lost a machine's DHCP lease and assigns another address.
 func (m *moving) renewed(ctx context.Context) (string, error) {
 	if err := m.readdress(1, 1); err != nil {
 		return "", err
@@ -163,7 +163,7 @@ func (m *moving) renewed(ctx context.Context) (string, error) {
 	return "Ready there after " + seconds(took), m.together(ctx)
 }
 
-// rerouted is a second card that takes the default route.
+// rerouted adds a second interface that takes over the default route.
 func (m *moving) rerouted(ctx context.Context) (string, error) {
 	node, via := m.Nodes[2], m.Nodes[0]
 	_, err := m.on(ctx, node, nil, "sh", "-ec", `

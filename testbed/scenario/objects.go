@@ -19,15 +19,14 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// space is a namespace of a scenario's own, with which it works through the
-// API of any node.
+// space is a scenario's private namespace. Its methods work through any node's API.
 type space struct {
 	*Bed
 	name string
 }
 
-// space creates a namespace, whose pods are accepted when it returns. Names
-// are not used again: a second round has a namespace of its own.
+// space creates a namespace and waits until it accepts pods. Names are not reused, so each round
+// gets a new namespace.
 func (b *Bed) space(ctx context.Context, name, via string) (*space, error) {
 	s := &space{Bed: b, name: fmt.Sprintf("%s-%d", name, time.Now().UnixMilli()%1e7)}
 	c, err := b.Client(via)
@@ -45,14 +44,14 @@ func (b *Bed) space(ctx context.Context, name, via string) (*space, error) {
 	if err != nil {
 		return nil, err
 	}
-	// Pods are refused until a controller has made the account.
+	// Pods are refused until a controller has created the service account.
 	return s, b.eventually(ctx, "the default service account of "+s.name, func(ctx context.Context) error {
 		_, err := c.CoreV1().ServiceAccounts(s.name).Get(ctx, "default", metav1.GetOptions{})
 		return err
 	})
 }
 
-// end deletes the namespace, for the nodes' sake: its pods need not run on.
+// end deletes the namespace, so that its pods no longer load the nodes.
 func (s *space) end(ctx context.Context, via string) error {
 	c, err := s.Client(via)
 	if err != nil {
@@ -97,7 +96,7 @@ func (s *space) patch(ctx context.Context, via, name string, data map[string]str
 	return nil
 }
 
-// data reads a ConfigMap; nil when it is not there.
+// data returns a ConfigMap's data, or nil if it does not exist.
 func (s *space) data(ctx context.Context, via, name string) (map[string]string, error) {
 	c, err := s.Client(via)
 	if err != nil {
@@ -116,8 +115,8 @@ func (s *space) data(ctx context.Context, via, name string) (map[string]string, 
 	return m.Data, nil
 }
 
-// deploy creates a Deployment of the web app, spread over the nodes, behind a
-// Service of the same name, unless they are there.
+// deploy creates a Deployment of the web app, spread over the nodes, and a Service of the same
+// name, unless they exist.
 func (s *space) deploy(ctx context.Context, via, name string, replicas int32) error {
 	c, err := s.Client(via)
 	if err != nil {
@@ -165,7 +164,7 @@ func deployment(name string, labels map[string]string, replicas int32) *appsv1.D
 	}
 }
 
-// whoEnv lets the web app name its pod and its node.
+// whoEnv returns the variables that give the web app its pod and node names.
 func whoEnv() []corev1.EnvVar {
 	var env []corev1.EnvVar
 	for _, v := range [][2]string{{"POD", "metadata.name"}, {"NODE", "spec.nodeName"}} {
@@ -190,7 +189,7 @@ func (s *space) scale(ctx context.Context, via, name string, replicas int) error
 	return nil
 }
 
-// pods lists the pods of a Deployment that are not on their way out.
+// pods lists a Deployment's pods that are not terminating.
 func (s *space) pods(ctx context.Context, via, name string) ([]corev1.Pod, error) {
 	c, err := s.Client(via)
 	if err != nil {
@@ -211,8 +210,8 @@ func ready(p corev1.Pod) bool {
 	})
 }
 
-// settled is an error unless a Deployment has exactly the pods it declares, all
-// ready, on nodes among those given, and its status says so.
+// settled returns an error unless a Deployment has exactly its desired pods, all ready and on the
+// given nodes, and its status agrees.
 func (s *space) settled(ctx context.Context, via, name string, nodes []string) error {
 	c, err := s.Client(via)
 	if err != nil {
@@ -262,14 +261,14 @@ func (s *space) settle(ctx context.Context, via, name string, nodes []string) er
 	})
 }
 
-// exists reports whether something was there already: a request that failed
-// for its client may have been carried out.
+// exists reports whether an object already existed. A request that failed for the client may still
+// have been applied.
 func exists(err error) bool {
 	status := apierrors.APIStatus(nil)
 	return errors.As(err, &status) && status.Status().Reason == metav1.StatusReasonAlreadyExists
 }
 
-// missing reports whether what was asked for is not there.
+// missing reports whether the requested object does not exist.
 func missing(err error) bool {
 	status := apierrors.APIStatus(nil)
 	return errors.As(err, &status) && status.Status().Reason == metav1.StatusReasonNotFound

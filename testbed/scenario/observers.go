@@ -16,8 +16,8 @@ import (
 	"github.com/mootkube/moot/testbed/history"
 )
 
-// Kinds of objects that observers work on; their names begin with it. After the
-// time given each kind goes on with new objects, so that each has some hundred calls.
+// Kinds of objects that observers work on. The kind is the prefix of the object's name. Each kind
+// switches to new objects periodically, so that each object gets a few hundred calls.
 const (
 	counterKind = "counter" // incremented by all, each client through its node
 	movingKind  = "moving"  // incremented by one client, each call through another node
@@ -31,8 +31,8 @@ const (
 	observeEvery = 100 * time.Millisecond
 )
 
-// observers are clients on all nodes that record what they are answered, so that
-// it can be checked afterwards whether one etcd could have answered so.
+// observers are clients on all nodes. They record their calls, to check later whether a single etcd
+// could have given the same responses.
 type observers struct {
 	*space
 	power     *power
@@ -42,7 +42,7 @@ type observers struct {
 	followers []*follower
 }
 
-// observe makes a namespace and clients, which do nothing yet.
+// observe creates a namespace and idle clients.
 func (b *Bed) observe(ctx context.Context, power *power, seed uint64) (*observers, error) {
 	s, err := b.space(ctx, "observed", b.Nodes[0])
 	if err != nil {
@@ -61,11 +61,10 @@ func (b *Bed) observe(ctx context.Context, power *power, seed uint64) (*observer
 	return o, err
 }
 
-// size is how many clients of each kind there are: one on each node, and never one
-// alone.
+// size returns the number of clients of each kind: one per node, but at least three.
 func (o *observers) size() int { return max(len(o.Nodes), 3) }
 
-// run has all clients work until stop.
+// run runs all clients until stop.
 func (o *observers) run(stop, ctx context.Context) error {
 	var g errgroup.Group
 	for i := range o.size() {
@@ -87,7 +86,7 @@ func (o *observers) run(stop, ctx context.Context) error {
 	return g.Wait()
 }
 
-// repeat does something until stop, at the same moments for all clients.
+// repeat calls do until stop, at the same moments for all clients.
 func (o *observers) repeat(stop context.Context, do func(now time.Duration)) {
 	for {
 		now := time.Since(o.record.began)
@@ -113,7 +112,7 @@ func (o *observers) client(kind string, i int) *client {
 	return &client{observers: o, id: i, kind: kind, rnd: rand.New(rand.NewPCG(o.seed, uint64(i)))}
 }
 
-// up are the nodes that are not known to be down, or all if there is none.
+// up returns the nodes that are not known to be down, or all nodes if all are down.
 func (o *observers) up() []string {
 	if up := o.Others(o.power.get()...); len(up) > 0 {
 		return up
@@ -121,7 +120,7 @@ func (o *observers) up() []string {
 	return o.Nodes
 }
 
-// home is the client's node, or another while that one is down.
+// home returns the client's node, or another node while that one is down.
 func (c *client) home() string {
 	up := c.up()
 	if node := c.Nodes[c.id%len(c.Nodes)]; slices.Contains(up, node) {
@@ -145,7 +144,7 @@ func (c *client) increment(ctx context.Context, key string, via func() string) {
 	}
 }
 
-// claim takes a name that is free, and frees half of those that it sees taken.
+// claim creates a name if it is free. If it is taken, claim deletes it half of the time.
 func (c *client) claim(ctx context.Context, key string) {
 	taken := c.create(ctx, c.home(), key)
 	if taken.Outcome == history.Rejected {
@@ -156,10 +155,10 @@ func (c *client) claim(ctx context.Context, key string) {
 	}
 }
 
-// valueField is where a ConfigMap has its value.
+// valueField is the ConfigMap key that holds the value.
 const valueField = "value"
 
-// value is a number with what makes it unlike all others that are written.
+// value returns a number with a suffix that makes it unique.
 func (c *client) value(n int) string {
 	c.writes++
 	return fmt.Sprintf("%d by %s %d.%d", n, c.kind, c.id, c.writes)
@@ -190,7 +189,7 @@ func (c *client) create(ctx context.Context, node, key string) history.Call {
 	})
 }
 
-// update writes from what was read.
+// update writes n, based on an earlier read.
 func (c *client) update(ctx context.Context, node string, read history.Call, n int) {
 	call := history.Call{Client: c.id, Node: node, Key: read.Key, Op: history.Update, Base: read.Version, Value: c.value(n)}
 	c.record.do(ctx, call, func(ctx context.Context) (metav1.Object, string, error) {
@@ -199,7 +198,7 @@ func (c *client) update(ctx context.Context, node string, read history.Call, n i
 	})
 }
 
-// delete deletes what was read or created.
+// delete deletes the object from an earlier read or create.
 func (c *client) delete(ctx context.Context, node string, read history.Call) {
 	call := history.Call{Client: c.id, Node: node, Key: read.Key, Op: history.Delete, Base: read.Version, Value: read.Value}
 	c.record.do(ctx, call, func(ctx context.Context) (metav1.Object, string, error) {
@@ -210,7 +209,7 @@ func (c *client) delete(ctx context.Context, node string, read history.Call) {
 	})
 }
 
-// configMap is what a call writes.
+// configMap returns the object that a call writes.
 func configMap(c history.Call) *corev1.ConfigMap {
 	m := &corev1.ConfigMap{ObjectMeta: metav1.ObjectMeta{Name: c.Key}, Data: map[string]string{valueField: c.Value}}
 	if c.Base > 0 {

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// Offline crashes all nodes, boots one with no network at all, and sees its
-// pods run and kubectl answer there; then its cable is put back and the others
-// start. With bare the node has not even an address.
+// Offline crashes all nodes and boots one without a network. Its pods must run and kubectl must
+// work there. Then it is plugged in again and the others start. With bare, the node has no address
+// either.
 func (b *Bed) Offline(ctx context.Context, alone string, bare bool) error {
 	s, err := b.space(ctx, "offline", alone)
 	if err != nil {
@@ -18,7 +18,7 @@ func (b *Bed) Offline(ctx context.Context, alone string, bare bool) error {
 	if err := s.writeOnce(ctx, log, b.Others(alone)[0], "before"); err != nil {
 		return err
 	}
-	if err := b.nodesOpen(ctx, alone); err != nil { // each is to get a pod
+	if err := b.nodesOpen(ctx, alone); err != nil { // each node must get a pod
 		return err
 	}
 	if err := s.deploy(ctx, alone, "web", int32(len(b.Nodes))); err != nil {
@@ -78,8 +78,7 @@ func (b *Bed) Offline(ctx context.Context, alone string, bare bool) error {
 	return s.end(ctx, alone)
 }
 
-// bootAlone starts the unplugged node and looks at it from inside: nobody else
-// reaches it.
+// bootAlone starts the unplugged node and checks it from inside, because it is unreachable.
 func (s *space) bootAlone(ctx context.Context, node string, own int, bare bool) error {
 	began := time.Now()
 	if err := s.Start(ctx, node); err != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// Once tries the main promises for workloads that must not run twice, on three nodes
-// or more. It prints times and asserts none.
+// Once tests the main guarantees for workloads that must not run twice, on three or more nodes. It
+// prints times but does not assert them.
 func (b *Bed) Once(ctx context.Context) error {
 	if err := b.installCSI(ctx); err != nil {
 		return err

@@ -27,17 +27,17 @@ type onceBed struct {
 	*space
 	log     *identityLog
 	faultAt time.Duration // of the last fault, by the clock of the heartbeats
-	journal []string      // what was done, and when
+	journal []string      // actions and their times
 }
 
-// oncePart is a part of a run-once scenario. It has a namespace of its own. Unless it is
-// the last one, it leaves the cluster whole.
+// oncePart is one part of a run-once scenario, with a separate namespace. Every part except the
+// last must leave the cluster healthy.
 type oncePart struct {
 	title string
 	try   func(*onceBed, context.Context) error
 }
 
-// onceParts tries parts up to the first that fails. In none may an identity run twice.
+// onceParts runs parts until one fails. No identity may run twice in any of them.
 func (b *Bed) onceParts(ctx context.Context, parts ...oncePart) error {
 	parts = slices.DeleteFunc(parts, func(p oncePart) bool { return !strings.Contains(p.title, b.opts.Only) })
 	if len(parts) == 0 {

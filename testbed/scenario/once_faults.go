@@ -64,12 +64,12 @@ func (o *onceBed) heal(ctx context.Context) error {
 	return o.Heal(ctx)
 }
 
-// lasts returns when the last fault is d old.
+// lasts waits until d has passed since the last fault.
 func (o *onceBed) lasts(d time.Duration) step {
 	return func(ctx context.Context) error { return elapse(o.faultAt + d - heartbeat.Now())(ctx) }
 }
 
-// elapse is the time between two actions.
+// elapse returns a step that waits for d.
 func elapse(d time.Duration) step {
 	return func(ctx context.Context) error {
 		select {

@@ -20,7 +20,7 @@ const (
 	resumeGrace = 2 * time.Second
 	// silence is how long a process has to be without a heartbeat to count as stopped.
 	silence = 2 * time.Second
-	// everywhere begins the identities that may run on both sides.
+	// everywhere is the prefix of identities that may run on both sides.
 	everywhere = "everywhere"
 )
 
@@ -33,7 +33,7 @@ type identityLog struct {
 	pauses []history.Pause
 }
 
-// read takes in what is new.
+// read reads the new heartbeats.
 func (l *identityLog) read() error {
 	f, err := os.Open(l.file)
 	if err != nil {
@@ -71,7 +71,8 @@ func (l *identityLog) latest(identity string, nodes []string) (found history.Run
 	return found
 }
 
-// check is an error if an identity ran twice. It returns the longest overlap after a pause.
+// check returns an error if an identity ran twice. It also returns the longest overlap after a
+// pause.
 func (l *identityLog) check() (time.Duration, error) {
 	if err := l.read(); err != nil {
 		return 0, err
@@ -124,7 +125,7 @@ func (o *onceBed) stayDown(identities ...string) step {
 	}
 }
 
-// undisturbed is an error unless the identities keep their processes through the steps.
+// undisturbed returns an error unless the identities keep their processes through the steps.
 func (o *onceBed) undisturbed(ctx context.Context, identities []string, steps ...step) error {
 	if err := o.runOn(o.Nodes, identities...)(ctx); err != nil {
 		return err
@@ -141,7 +142,7 @@ func (o *onceBed) undisturbed(ctx context.Context, identities []string, steps ..
 	return nil
 }
 
-// keptVolume is an error if an identity ever started without the data of its first run.
+// keptVolume fails if an identity ever started without the data of its first run.
 func (o *onceBed) keptVolume(identities ...string) step {
 	return func(context.Context) error {
 		for _, r := range o.log.runs {
@@ -153,7 +154,7 @@ func (o *onceBed) keptVolume(identities ...string) step {
 	}
 }
 
-// startedAfter tells where the identities last started, and how long after the last fault.
+// startedAfter describes where the identities last started, and how long after the last fault.
 func (o *onceBed) startedAfter(identities ...string) string {
 	var out []string
 	for _, id := range identities {

@@ -9,7 +9,7 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// OnceMore tries the rarer cases on five nodes, whose daemons have --fence-reset=reboot.
+// OnceMore tests the rarer cases on five nodes, whose daemons have --fence-reset=reboot.
 func (b *Bed) OnceMore(ctx context.Context) error {
 	return b.onceParts(ctx,
 		oncePart{"kill and start disturb no pod", (*onceBed).quickRestarts},

@@ -32,7 +32,7 @@ type roundPlan struct {
 	reverse bool // the last fault is repaired first
 }
 
-// planRound depends on nothing but its arguments. It needs three nodes or more.
+// planRound is a pure function. It needs three or more nodes.
 func planRound(seed uint64, round int, nodes []string) roundPlan {
 	rnd := rand.New(rand.NewPCG(seed, uint64(round)))
 	draw := func() plannedFault {
@@ -50,7 +50,7 @@ func planRound(seed uint64, round int, nodes []string) roundPlan {
 	p := roundPlan{faults: []plannedFault{first}}
 	if rnd.IntN(4) == 0 {
 		second := draw()
-		// A node can be cut off and have one other fault.
+		// A node can be partitioned and have one other fault.
 		for second.nodes[0] == first.nodes[0] && (second.kind == faultPartition) == (first.kind == faultPartition) {
 			second = draw()
 		}

@@ -18,8 +18,8 @@ import (
 // policyDelay is how long a changed annotation may take to reach running pods.
 const policyDelay = 10 * time.Second
 
-// annotations gives the namespace the policy once. It holds for older and newer
-// Deployments, but not for a StatefulSet that has its own.
+// annotations sets the policy "once" on the namespace. It applies to existing and new Deployments,
+// but not to a StatefulSet with its own policy.
 func (o *onceBed) annotations(ctx context.Context) error {
 	side, rest := o.Nodes[:2], o.Nodes[2:]
 	return inTurn(ctx,

@@ -17,7 +17,7 @@ type Rounds struct {
 	Progress string
 }
 
-// label begins the line of a round.
+// label returns the prefix of a round's line.
 func (r Rounds) label(nodes, round int) string {
 	return fmt.Sprintf("seed %d, %d nodes, round %d: ", r.Seed, nodes, round)
 }

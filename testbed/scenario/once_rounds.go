@@ -127,8 +127,8 @@ func (o *onceBed) stepsOf(plan roundPlan) (faults, repairs []step) {
 	return faults, repairs
 }
 
-// endure lets the faults last. If most nodes are untouched, they have to run all pods.
-// Whether fewer may do so depends on timing, so there the nodes' own status decides.
+// endure waits while the faults last. If most nodes are unaffected, they must run all pods. Whether
+// a smaller group may do so depends on timing, so in that case the nodes' own status decides.
 func (o *onceBed) endure(ctx context.Context, plan roundPlan, ids []string) error {
 	if plan.early > 0 {
 		return o.lasts(plan.early)(ctx)

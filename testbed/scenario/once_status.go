@@ -13,8 +13,8 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// reports waits until the status of each node meets a condition. It asks seldom,
-// because each question starts the large binary.
+// reports waits until each node's status meets a condition. It polls slowly, because each poll
+// starts the large binary.
 func (b *Bed) reports(what string, met func(testbed.RunOnce) bool, nodes ...string) step {
 	return func(ctx context.Context) error {
 		for _, node := range nodes {
@@ -41,12 +41,12 @@ func (b *Bed) component(nodes ...string) step {
 	}, nodes...)
 }
 
-// outside waits until the nodes say why they are not in the primary component.
+// outside waits until the nodes report why they are not in the primary component.
 func (b *Bed) outside(nodes ...string) step {
 	return b.reports("why it is not primary", func(s testbed.RunOnce) bool { return !s.Primary && s.Why != "" }, nodes...)
 }
 
-// whole waits until all nodes are ready, take pods and are in the primary component.
+// whole waits until all nodes are ready, accept pods and are in the primary component.
 func (o *onceBed) whole(ctx context.Context) error {
 	err := o.every(ctx, 500*time.Millisecond, "all daemons are ready", func(ctx context.Context) error {
 		status, err := o.Status(ctx)
@@ -80,7 +80,7 @@ func (o *onceBed) roles(ctx context.Context) (leader, follower string, err error
 	return leader, o.Others(leader)[0], err
 }
 
-// tellsSide is an error unless the text of moot status says which side a node is on.
+// tellsSide fails unless the output of moot status shows which side a node is on.
 func (o *onceBed) tellsSide(node string) step {
 	return func(ctx context.Context) error {
 		out, err := o.on(ctx, node, nil, "moot", "status")

@@ -10,7 +10,7 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// OnceTwo tries each tie-breaker on two nodes. It ends with the second one removed.
+// OnceTwo tests each tie-breaker on two nodes. It ends with the second node removed.
 func (b *Bed) OnceTwo(ctx context.Context) error {
 	w, err := b.newWitness(ctx)
 	if err != nil {
@@ -49,7 +49,7 @@ func (o *onceBed) tieBreakerIs(want string) step {
 	return o.reports("the tie-breaker "+want, func(s testbed.RunOnce) bool { return s.Primary && s.TieBreaker == want }, o.Nodes...)
 }
 
-// onlySurvivor checks that a node goes on without the other, and not the other way round.
+// onlySurvivor checks that winner keeps running pods without loser, but not the other way round.
 func (o *onceBed) onlySurvivor(ctx context.Context, winner, loser string) error {
 	sets, ids := o.onePerNode()
 	return inTurn(ctx,
@@ -68,7 +68,7 @@ func (o *onceBed) tieByLeader(ctx context.Context) error {
 	return o.onlySurvivor(ctx, leader, follower)
 }
 
-// tieByNode names the node that restarts last, and so does not lead.
+// tieByNode uses the node that restarts last as the tie-breaker, so it is not the leader.
 func (o *onceBed) tieByNode(ctx context.Context) error {
 	choice := "node:" + o.Nodes[1]
 	if err := o.breakTiesBy(choice, "--tie-breaker="+choice)(ctx); err != nil {
@@ -128,7 +128,7 @@ func (o *onceBed) witnessAway(ctx context.Context, w *witness) error {
 	return inTurn(ctx, o.runOn(o.Nodes, ids...), o.heal, o.whole, o.runOn(o.Nodes, ids...))
 }
 
-// witness is moot witness on a machine of its own.
+// witness runs moot witness on a separate machine.
 type witness struct {
 	bed     *Bed
 	machine *testbed.Machine
@@ -165,7 +165,7 @@ func (w *witness) restart(ctx context.Context) {
 	w.stop = func() { cancel(); process.Wait() }
 }
 
-// part has the nodes use the witness before it tries something.
+// part wraps try so that the nodes are first configured to use the witness.
 func (w *witness) part(try func(*onceBed, context.Context) error) func(*onceBed, context.Context) error {
 	return func(o *onceBed, ctx context.Context) error {
 		if err := o.breakTiesBy("witness", "--witness", at(w.machine.Addr.String(), 7445), "--witness-token", w.token)(ctx); err != nil {

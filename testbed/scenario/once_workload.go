@@ -43,7 +43,7 @@ type workload struct {
 	containers       []corev1.Container // start before the one that logs
 }
 
-// identities lists those that run all the time.
+// identities lists the identities that run continuously.
 func (w workload) identities() (all []string) {
 	switch w.kind {
 	case kindStatefulSet:

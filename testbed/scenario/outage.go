@@ -7,10 +7,9 @@ import (
 	"time"
 )
 
-// Outage crashes the nodes one after the other until one is left: in the given
-// order, or, for a name that is empty, whoever leads at that moment. The last
-// one answers kubectl and runs a new Deployment. Then all start again, and
-// nothing that was acknowledged in between may be missing.
+// Outage crashes nodes in the given order until one is left. An empty name means the current
+// leader. The last node must serve kubectl and run a new Deployment. Then all nodes start again,
+// and no acknowledged write may be missing.
 func (b *Bed) Outage(ctx context.Context, order []string) error {
 	s, err := b.space(ctx, "outage", b.Nodes[0])
 	if err != nil {
@@ -79,8 +78,8 @@ func (b *Bed) Outage(ctx context.Context, order []string) error {
 	return s.end(ctx, left[0])
 }
 
-// writeOnce creates an object through a node, and puts it in the ledger. It
-// tries again while the node's API is busy with the loss of another.
+// writeOnce creates an object through a node and records it in the ledger. It retries while the
+// node's API recovers from the loss of another node.
 func (s *space) writeOnce(ctx context.Context, log *ledger, node, name string) error {
 	err := s.eventually(ctx, "a write through "+node, func(ctx context.Context) error {
 		err := s.config(ctx, node, name, map[string]string{"word": "kept by " + node})
@@ -95,7 +94,7 @@ func (s *space) writeOnce(ctx context.Context, log *ledger, node, name string) e
 	return err
 }
 
-// soleSurvivor tries the last node: kubectl on it, and a new Deployment.
+// soleSurvivor tests kubectl and a new Deployment on the last node.
 func (s *space) soleSurvivor(ctx context.Context, node string, crashed []string) error {
 	began := time.Now()
 	err := s.eventually(ctx, "kubectl on "+node, func(ctx context.Context) error {

@@ -14,19 +14,23 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// split is a cut between two sets of nodes and what is edited on both sides.
+// split is a partition between two sets of nodes, with the objects that both sides edit.
 type split struct {
 	*space
 	left, right []string
 	doomed      *space // the namespace that the left side deletes
 }
 
-// Split cuts the nodes into two sets for a while and edits on both sides: the
-// same object, different fields; the same field; a delete against an update; a
-// create against a create; a namespace deleted against a create in it; a
-// finalizer removed on each side; a scale against a scale. After the cut heals
-// the digests are equal, every Deployment has the replicas it declares and
-// nothing else runs, and what lost is listed on every node.
+// Split partitions the nodes into two sets for a while and makes conflicting edits:
+//
+//   - different fields of the same object, and the same field
+//   - a delete against an update, and a create against a create
+//   - a namespace deletion against a create in that namespace
+//   - a finalizer removed on each side
+//   - a scale against a scale
+//
+// After the partition heals, the digests must be equal, every Deployment must have exactly its
+// desired replicas, nothing else may run, and every node must list the losing values.
 func (b *Bed) Split(ctx context.Context, left, right []string, hold time.Duration) error {
 	s, err := b.prepareSplit(ctx, left, right)
 	if err != nil {
@@ -54,7 +58,7 @@ func (b *Bed) Split(ctx context.Context, left, right []string, hold time.Duratio
 	}
 	b.Printf("%s | %s cut for %s or more: equal digests %s after it healed",
 		strings.Join(left, ","), strings.Join(right, ","), seconds(hold), seconds(time.Since(began)))
-	// All of them, for one failure may explain another.
+	// Run all checks, because one failure may explain another.
 	var broken error
 	for _, check := range []func(context.Context) error{s.mergedFields, s.mergedLives, s.mergedNamespace, s.mergedReplicas, s.mergedAddresses, s.mergeTold} {
 		broken = errors.Join(broken, check(ctx))
@@ -68,7 +72,7 @@ func (b *Bed) Split(ctx context.Context, left, right []string, hold time.Duratio
 	return s.end(ctx, left[0])
 }
 
-// prepareSplit makes what both sides know.
+// prepareSplit creates the objects that both sides start with.
 func (b *Bed) prepareSplit(ctx context.Context, left, right []string) (*split, error) {
 	via := left[0]
 	sp, err := b.space(ctx, "split", via)
@@ -110,7 +114,7 @@ func (b *Bed) prepareSplit(ctx context.Context, left, right []string) (*split, e
 	return s, err
 }
 
-// finalizers replaces those of a ConfigMap.
+// finalizers replaces a ConfigMap's finalizers.
 func (s *space) finalizers(ctx context.Context, via, name string, want ...string) error {
 	c, err := s.Client(via)
 	if err != nil {
@@ -127,8 +131,8 @@ func (s *space) finalizers(ctx context.Context, via, name string, want ...string
 	return nil
 }
 
-// whileCut edits on both sides, the left always first, and sees each side
-// work on its own.
+// whileCut edits on both sides, always the left first, and checks that each side works
+// independently.
 func (s *split) whileCut(ctx context.Context) error {
 	l, r := s.left[0], s.right[0]
 	for _, side := range [][]string{s.left, s.right} {
@@ -204,7 +208,7 @@ func (s *split) noNamespace(ctx context.Context, via string) error {
 	})
 }
 
-// mergedFields looks at what was edited field by field.
+// mergedFields checks the objects whose fields were edited.
 func (s *split) mergedFields(ctx context.Context) error {
 	for _, node := range s.Nodes {
 		got, err := s.data(ctx, node, "fields")
@@ -229,7 +233,7 @@ func (s *split) mergedFields(ctx context.Context) error {
 	return nil
 }
 
-// mergedLives looks at what was created and deleted.
+// mergedLives checks the objects that were created and deleted.
 func (s *split) mergedLives(ctx context.Context) error {
 	for _, node := range s.Nodes {
 		for _, name := range []string{"deleted", "finalized"} {
@@ -258,8 +262,7 @@ func (s *split) mergedLives(ctx context.Context) error {
 	return nil
 }
 
-// mergedNamespace looks at what was created in a namespace that the other side
-// deleted.
+// mergedNamespace checks the objects created in a namespace that the other side deleted.
 func (s *split) mergedNamespace(ctx context.Context) error {
 	for _, node := range s.Nodes {
 		if err := s.noNamespace(ctx, node); err != nil {
@@ -282,7 +285,7 @@ func (s *split) mergedNamespace(ctx context.Context) error {
 	return nil
 }
 
-// mergedReplicas looks at the Deployments, and at what really runs.
+// mergedReplicas checks the Deployments and the containers that actually run.
 func (s *split) mergedReplicas(ctx context.Context) error {
 	for _, name := range []string{"scaled", "steady", "only-left", "only-right"} {
 		for _, node := range s.Nodes {
@@ -312,7 +315,7 @@ func (s *split) mergedReplicas(ctx context.Context) error {
 	return nil
 }
 
-// mergeTold looks for the Events.
+// mergeTold checks the Events about the conflicts.
 func (s *split) mergeTold(ctx context.Context) error {
 	for _, name := range []string{"field", "scaled"} {
 		if err := s.told(ctx, s.left[0], name); err != nil {
@@ -323,8 +326,8 @@ func (s *split) mergeTold(ctx context.Context) error {
 	return nil
 }
 
-// noStrays waits until on each node as many containers of the web app run as
-// there are pods of it, in all namespaces.
+// noStrays waits until each node runs exactly as many web app containers as it has such pods, in
+// all namespaces.
 func (b *Bed) noStrays(ctx context.Context) error {
 	return b.eventually(ctx, "no containers without a pod", func(ctx context.Context) error {
 		for _, node := range b.Nodes {

@@ -10,13 +10,13 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// An address that both sides of a cut are asked for.
+// An address that is requested on both sides of a partition.
 const (
 	twiceIP   = "10.43.211.211"
 	twicePort = int32(31999)
 )
 
-// expose makes a Service that asks for the one address.
+// expose creates a Service that requests the contested address.
 func (s *split) expose(ctx context.Context, via, name string) error {
 	c, err := s.Client(via)
 	if err != nil {
@@ -35,8 +35,8 @@ func (s *split) expose(ctx context.Context, via, name string) error {
 	return nil
 }
 
-// mergedAddresses looks at the Services that were given one address: one of
-// them keeps it, the other has got another and says so.
+// mergedAddresses checks the Services that got the same address. One must keep it; the other must
+// get a new one and report that.
 func (s *split) mergedAddresses(ctx context.Context) error {
 	var moved corev1.Service
 	for _, node := range s.Nodes {

@@ -17,23 +17,23 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// LoadBalancerPool is what the nodes are to announce for [Bed.Pool].
+// LoadBalancerPool is the address range that the nodes must be configured with for [Bed.Pool].
 const LoadBalancerPool = "10.77.0.200-10.77.0.209"
 
-// asksFor is the annotation by which Services ask for addresses.
+// asksFor is the annotation with which Services request addresses.
 const asksFor = "moot.local/load-balancer-ips"
 
 // pooled is a shop whose nodes have a pool of addresses.
 type pooled struct {
 	*shop
-	macs  map[string]string // of nodes, by hardware address
-	bound time.Duration     // of the time without an answer
+	macs  map[string]string // node names by MAC address
+	bound time.Duration     // maximum time without a response
 	web   string            // the address of the Service web
-	asked string            // that some Services ask for
+	asked string            // the address that some Services request
 }
 
-// Pool asks Services at addresses of a pool from outside the cluster, while the nodes
-// that announce them go and come back. Nobody may wait for longer than the bound.
+// Pool sends requests from outside the cluster to Services with pool addresses, while the
+// announcing nodes fail and return. No client may wait longer than bound.
 func (b *Bed) Pool(ctx context.Context, rounds int, bound time.Duration) error {
 	s, err := b.openShop(ctx, 100, 0)
 	if err != nil {
@@ -62,7 +62,7 @@ func (b *Bed) Pool(ctx context.Context, rounds int, bound time.Duration) error {
 	return errors.Join(err, s.end(ctx, s.via))
 }
 
-// everywhere asks two Services, which have an address each.
+// everywhere sends requests to two Services with one address each.
 func (p *pooled) everywhere(ctx context.Context) (string, error) {
 	var to []string
 	for _, name := range []string{"web", "second"} {
@@ -94,9 +94,8 @@ func (p *pooled) everywhere(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%s; %s announces the first", strings.Join(to, " and "), node), errors.Join(append(errs, err)...)
 }
 
-// strayed sends to the address at a machine that is not there. The bridge passes such
-// frames on to every node, as a switch does that does not know the machine: none is to
-// answer, or all would.
+// strayed sends packets for the address to an unknown MAC address. The bridge floods such frames to
+// every node, like a switch. No node may respond, or all of them would.
 func (p *pooled) strayed(ctx context.Context) (string, error) {
 	neighbour := func(args ...string) error {
 		var out bytes.Buffer
@@ -133,7 +132,7 @@ func (p *pooled) address(ctx context.Context, name string) (ip string, err error
 	})
 }
 
-// announcer waits until just one node says that it has the address, and returns it.
+// announcer waits until exactly one node announces the address, and returns that node.
 func (p *pooled) announcer(ctx context.Context, ip string) (node string, err error) {
 	return node, p.soon(ctx, "one announcer of "+ip, func(ctx context.Context) error {
 		out, err := p.outside.run(ctx, "owners", ip)
@@ -149,7 +148,8 @@ func (p *pooled) announcer(ctx context.Context, ip string) (node string, err err
 	})
 }
 
-// goes takes the announcer away, in rounds, while a client outside asks all the time.
+// goes takes down the announcer in each round, while an external client sends requests
+// continuously.
 func (p *pooled) goes(ctx context.Context, rounds int, end func(context.Context, ...string) error) (string, error) {
 	var gaps []time.Duration
 	var moves []string
@@ -215,8 +215,8 @@ func (p *pooled) goes(ctx context.Context, rounds int, end func(context.Context,
 	return fmt.Sprintf("%s, and back; longest time without an answer, each way: %s s; %d tries failed in all", strings.Join(moves, ", "), list(gaps), troubled), nil
 }
 
-// during asks the Service from outside, every 10 ms, from before something is done until
-// some seconds after.
+// during sends a request to the Service from outside every 10 ms, from before do until a few
+// seconds after it.
 func (p *pooled) during(ctx context.Context, do func() error) (caller.Report, error) {
 	const listen = "127.0.0.1:7005"
 	ctx, cancel := context.WithCancel(ctx)
@@ -231,7 +231,7 @@ func (p *pooled) during(ctx context.Context, do func() error) (caller.Report, er
 	}()
 	defer func() {
 		cancel()
-		<-ended // by being cancelled; an earlier end shows when it is asked for a report
+		<-ended // by cancellation; an earlier exit makes the request for its report fail
 	}()
 	calm := func() error {
 		return p.eventually(ctx, "calm", func(ctx context.Context) error {
@@ -255,7 +255,8 @@ func (p *pooled) during(ctx context.Context, do func() error) (caller.Report, er
 	return reports[0], nil
 }
 
-// local is announced by the one node that has a pod, which sees the client.
+// local checks a Service that is announced by the only node with a pod. The pod must see the
+// client's address.
 func (p *pooled) local(ctx context.Context) (string, error) {
 	var out []string
 	for i, node := range p.Nodes[:2] {
@@ -290,7 +291,7 @@ func (p *pooled) local(ctx context.Context) (string, error) {
 	return strings.Join(out, ", ") + ", which have the pods, and the source is kept", nil
 }
 
-// ranges lets in those that it names.
+// ranges checks that a Service admits only its source ranges.
 func (p *pooled) ranges(ctx context.Context) (string, error) {
 	if _, err := p.expose(ctx, "fenced", "web", corev1.ServiceTypeLoadBalancer, func(spec *corev1.ServiceSpec) {
 		spec.LoadBalancerSourceRanges = []string{p.machine.Addr.String() + "/32"}
@@ -313,8 +314,9 @@ func (p *pooled) ranges(ctx context.Context) (string, error) {
 	})
 }
 
-// apart has both sides of a partition announce what they have, and give one address to
-// two Services. Afterwards one node announces each, and the younger Service gives way.
+// apart checks that both sides of a partition announce their addresses, and gives one address to
+// two Services. After the merge, one node announces each address, and the newer Service loses the
+// shared one.
 func (p *pooled) apart(ctx context.Context) (string, error) {
 	if err := p.findFree(ctx); err != nil {
 		return "", err
@@ -355,7 +357,7 @@ func (p *pooled) apart(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	// With another port the younger one can have it, too.
+	// With a different port, the newer Service can share the address.
 	if err := p.ask(ctx, "beside", 81); err != nil {
 		return "", err
 	}
@@ -395,7 +397,7 @@ func (p *pooled) findFree(ctx context.Context) error {
 	return errors.New("every address of the pool is in use")
 }
 
-// ask makes a Service that asks for the shared address, and waits until it has it.
+// ask creates a Service that requests the shared address, and waits until it has it.
 func (p *pooled) ask(ctx context.Context, name string, port int32) error {
 	c, err := p.Client(p.via)
 	if err != nil {

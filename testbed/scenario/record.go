@@ -20,15 +20,15 @@ import (
 // callTimeout is how long a client waits for an answer.
 const callTimeout = 5 * time.Second
 
-// recorder keeps the calls of many clients, with one clock.
+// recorder records the calls of many clients against one clock.
 type recorder struct {
 	began time.Time
 	mu    sync.Mutex
 	calls []history.Call
 }
 
-// do sends a request and records it with its result, unless it was never sent. The
-// request returns the object that it was answered with, and that one's value.
+// do sends a request and records it with its result, unless it was never sent. The request function
+// returns the object in the response and its value.
 func (r *recorder) do(ctx context.Context, c history.Call, request func(context.Context) (metav1.Object, string, error)) history.Call {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -55,7 +55,7 @@ func (r *recorder) add(c history.Call) {
 	r.calls = append(r.calls, c)
 }
 
-// of returns the calls to objects of some kinds.
+// of returns the calls to objects of the given kinds.
 func (r *recorder) of(kinds ...string) []history.Call {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -78,19 +78,19 @@ func outcomeOf(err error) history.Outcome {
 	return history.Unknown
 }
 
-// versionOf is 0 for what is no version: no object has it.
+// versionOf parses a resourceVersion. It returns 0, which no object has, for an invalid one.
 func versionOf(s string) uint64 {
 	v, _ := strconv.ParseUint(s, 10, 64)
 	return v
 }
 
-// once keeps client-go from sending a request again, as it does when an answer asks
-// for it: the first one may have been carried out.
+// once stops client-go from retrying a request when the response asks for that, because the first
+// attempt may have been applied.
 type once struct{ http.RoundTripper }
 
 func sendOnce(rt http.RoundTripper) http.RoundTripper { return once{rt} }
 
-// RoundTrip sends the request and hides when to try again.
+// RoundTrip sends the request and removes Retry-After from the response.
 func (o once) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := o.RoundTripper.RoundTrip(r)
 	if resp != nil {

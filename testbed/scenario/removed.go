@@ -13,10 +13,10 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// mustStop is the exit status of a daemon that is not to be started again.
+// mustStop is the exit status of a daemon that must not be restarted.
 const mustStop = "exit status 78"
 
-// Guarded looks whether nodes that were told so let only harmless pods into new namespaces.
+// Guarded checks that new namespaces enforce baseline Pod Security, on nodes configured for it.
 func (b *Bed) Guarded(ctx context.Context) error {
 	via := b.Nodes[0]
 	if _, err := b.Kubectl(ctx, via, "create", "namespace", "guarded"); err != nil {
@@ -29,9 +29,9 @@ func (b *Bed) Guarded(ctx context.Context) error {
 	return nil
 }
 
-// Removed takes a member out that lives. With all that its disk holds it gets an answer at no
-// port of the others, what it watched there ends, and its daemon stops and stays stopped, until
-// the machine joins again without what it had.
+// Removed removes a running member. No port of the other nodes may accept any credential on its
+// disk, and its open watches must end. Its daemon must stay stopped until the machine rejoins
+// without its old data.
 func (b *Bed) Removed(ctx context.Context) error {
 	via, gone := b.Nodes[0], b.Nodes[len(b.Nodes)-1]
 	others := b.Others(gone)
@@ -90,8 +90,8 @@ func (b *Bed) Removed(ctx context.Context) error {
 	return b.wholeAgain(ctx)
 }
 
-// openStreams has a node watch and exec through the API of another. The channel tells when both
-// have ended.
+// openStreams starts a watch and an exec from one node through another node's API. The channel
+// receives the time when both have ended.
 func (b *Bed) openStreams(ctx context.Context, from, via string) (<-chan time.Time, error) {
 	err := b.eventually(ctx, "a pod is created", func(ctx context.Context) error {
 		_, err := b.Kubectl(ctx, via, "run", "visited", "--image="+testbed.DemoImage, `--overrides={"spec":{"nodeName":"`+via+`"}}`)
@@ -107,7 +107,7 @@ func (b *Bed) openStreams(ctx context.Context, from, via string) (<-chan time.Ti
 	go func() {
 		var streams sync.WaitGroup
 		streams.Go(func() { _, _ = b.Kubectl(ctx, from, server, "get", "configmaps", "-A", "--watch") })
-		streams.Go(func() { // by the older protocol, which the API server only passes on
+		streams.Go(func() { // with the older protocol, which the API server only proxies
 			_, _ = b.on(ctx, from, []string{"KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false"}, "kubectl", server, "exec", "visited", "--", "/web", "serve", "--addr=:9090")
 		})
 		streams.Wait()

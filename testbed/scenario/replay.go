@@ -12,9 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// replay listens on a node's port of the bridge for half the time that is left
-// and then sends what the cluster's members said over UDP once more, from where
-// they said it.
+// replay captures the members' UDP packets on a node's bridge port for half of the remaining time.
+// Then it resends them with their original source addresses.
 func (b *Bed) replay(ctx context.Context, victim string) (int, error) {
 	fd, err := b.Tap(victim)
 	if err != nil {
@@ -47,8 +46,7 @@ func (b *Bed) replay(ctx context.Context, victim string) (int, error) {
 	return sent, err
 }
 
-// capture keeps the frames that carry a member's datagram to a node's port,
-// some thousands at most.
+// capture collects up to a few thousand frames with members' datagrams to a node's port.
 func capture(ctx context.Context, fd *os.File, to netip.Addr, d time.Duration) ([][]byte, error) {
 	var frames [][]byte
 	end := time.Now().Add(d)

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// PutBack leads a node's disk back to what it was a while before, and boots it with
-// its link down, so that it writes before it hears of the others. Neither what it
-// had written and lost nor what it writes then may be missing in the end.
+// PutBack rolls a node's disk back to an earlier state and boots it with its link down, so that it
+// writes before it contacts the others. Neither the rolled-back writes nor the new ones may be
+// missing in the end.
 func (b *Bed) PutBack(ctx context.Context, node string, writes int) error {
 	s, err := b.space(ctx, "putback", node)
 	if err != nil {

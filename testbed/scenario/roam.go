@@ -26,8 +26,8 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// door is one address behind which now this node is, now that: what a virtual
-// address or a list of servers is to a client.
+// door is one address that leads to a changing node, like a virtual IP or a client's list of
+// servers.
 type door struct {
 	b    *Bed
 	mu   sync.Mutex
@@ -41,7 +41,7 @@ type doorConn struct {
 	door *door
 }
 
-// Close closes the connection and lets the door forget it.
+// Close closes the connection and removes it from the door.
 func (c *doorConn) Close() error {
 	c.door.mu.Lock()
 	delete(c.door.open, c)
@@ -74,7 +74,7 @@ func (d *door) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	return conn, nil
 }
 
-// move puts another node behind the door and closes what was open.
+// move switches the door to another node and closes the open connections.
 func (d *door) move(node string) {
 	d.mu.Lock()
 	d.node = node
@@ -88,7 +88,7 @@ func (d *door) move(node string) {
 	}
 }
 
-// client goes through the door and never notices who is behind it.
+// client returns a client that connects through the door, unaware of the node behind it.
 func (d *door) client() (kubernetes.Interface, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", d.b.File(d.b.Nodes[0], "/var/lib/moot/kubeconfig"))
 	if err != nil {
@@ -103,11 +103,10 @@ func (d *door) client() (kubernetes.Interface, error) {
 	return kubernetes.NewForConfig(config)
 }
 
-// Roam moves two clients from node to node a number of times while objects are
-// written through all nodes, each object through one: a reflector of client-go,
-// which in the end must hold the last state of every object and none that was
-// deleted, and a client that reads on one node and updates on the next, which
-// must succeed every time, for nobody else writes that object.
+// Roam repeatedly moves two clients from node to node while objects are written through all nodes,
+// each object through one node. The first client is a client-go reflector. It must end with the
+// latest state of every object and no deleted ones. The second reads on one node and updates on the
+// next. That must always succeed, because nobody else writes its object.
 func (b *Bed) Roam(ctx context.Context, moves int, seed uint64) error {
 	s, err := b.space(ctx, "roam", b.Nodes[0])
 	if err != nil {
@@ -150,8 +149,8 @@ func (b *Bed) Roam(ctx context.Context, moves int, seed uint64) error {
 	return s.end(ctx, b.Nodes[0])
 }
 
-// reflector lists and watches the ConfigMaps of the namespace, and is as
-// impatient as the moves are frequent.
+// reflector lists and watches the namespace's ConfigMaps, with a backoff short enough for the
+// frequent moves.
 func (s *space) reflector(c kubernetes.Interface, store cache.Store) *cache.Reflector {
 	maps := c.CoreV1().ConfigMaps(s.name)
 	return cache.NewReflectorWithOptions(cache.ToListWatcherWithWatchListSemantics(&cache.ListWatch{
@@ -164,7 +163,7 @@ func (s *space) reflector(c kubernetes.Interface, store cache.Store) *cache.Refl
 	})
 }
 
-// roamWriter changes, deletes and makes again the objects of one node.
+// roamWriter updates, deletes and recreates the objects of one node.
 func (s *space) roamWriter(stop, ctx context.Context, node string, rnd *rand.Rand, writes *atomic.Int64) error {
 	c, err := s.Client(node)
 	if err != nil {
@@ -190,7 +189,7 @@ func (s *space) roamWriter(stop, ctx context.Context, node string, rnd *rand.Ran
 			_, err = maps.Patch(ctx, name, types.MergePatchType, patch, metav1.PatchOptions{})
 		}
 		if err != nil && ctx.Err() == nil {
-			// It may have been carried out regardless.
+			// The request may still have been applied.
 			if there[name], err = s.there(ctx, node, name); err != nil {
 				return fmt.Errorf("write %s on %s: %w", name, node, err)
 			}
@@ -206,7 +205,7 @@ func (s *space) roamWriter(stop, ctx context.Context, node string, rnd *rand.Ran
 	}
 }
 
-// there tells whether an object is there.
+// there reports whether an object exists.
 func (s *space) there(ctx context.Context, node, name string) (there bool, err error) {
 	err = s.eventually(ctx, "a look at "+name+" on "+node, func(ctx context.Context) error {
 		data, err := s.data(ctx, node, name)
@@ -216,8 +215,8 @@ func (s *space) there(ctx context.Context, node, name string) (there bool, err e
 	return there, err
 }
 
-// roamMoves moves the door, and with each move tries an update of what was
-// read before it.
+// roamMoves moves the door. After each move it tries an update based on a read from before the
+// move.
 func (s *space) roamMoves(ctx context.Context, d *door, c kubernetes.Interface, moves int, rnd *rand.Rand) error {
 	maps := c.CoreV1().ConfigMaps(s.name)
 	if err := s.config(ctx, d.node, "read-here", map[string]string{"n": "0"}); err != nil {
@@ -248,7 +247,7 @@ func (s *space) roamMoves(ctx context.Context, d *door, c kubernetes.Interface, 
 		d.move(others[rnd.IntN(len(others))])
 		read.Data["n"] = strconv.Itoa(i)
 		var refused error
-		broken := false // a connection that the move closed, so the update may be carried out
+		broken := false // the move closed the connection, so the update may have been applied
 		if err := s.every(ctx, 5*time.Millisecond, "an update", func(ctx context.Context) error {
 			_, err := maps.Update(ctx, read, metav1.UpdateOptions{})
 			if apierrors.IsConflict(err) {
@@ -271,7 +270,7 @@ func (s *space) roamMoves(ctx context.Context, d *door, c kubernetes.Interface, 
 	return nil
 }
 
-// reflects waits until the store holds what every node has.
+// reflects waits until the store matches every node.
 func (s *space) reflects(ctx context.Context, store cache.Store) error {
 	if _, err := s.SameDigest(ctx, s.Nodes); err != nil {
 		return err

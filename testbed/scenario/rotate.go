@@ -15,9 +15,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// RotateAll replaces every key. Pods keep reaching each other and the API, and afterwards nothing
-// that a member's disk held is accepted. With faults, nodes are killed and cut off meanwhile, and
-// requests may fail until the rotation has ended.
+// RotateAll replaces every key. Pods must keep reaching each other and the API, and afterwards no
+// old credential from a member's disk may be accepted. With faults, nodes are killed and
+// partitioned meanwhile, and requests may fail until the rotation has ended.
 func (b *Bed) RotateAll(ctx context.Context, faults bool) error {
 	via := b.Nodes[0]
 	s, err := b.space(ctx, "rotate-all", via)
@@ -61,7 +61,7 @@ func (b *Bed) RotateAll(ctx context.Context, faults bool) error {
 	return s.end(ctx, via)
 }
 
-// prepareRotation starts pods, and makes a Secret with a token.
+// prepareRotation starts pods and creates a Secret with a token.
 func (s *space) prepareRotation(ctx context.Context, via string) ([]corev1.Pod, error) {
 	if err := s.deploy(ctx, via, "web", int32(len(s.Nodes))); err != nil { //nolint:gosec // a few
 		return nil, err
@@ -83,7 +83,7 @@ func (s *space) prepareRotation(ctx context.Context, via string) ([]corev1.Pod, 
 	return s.pods(ctx, via, "web")
 }
 
-// copyKeys is what a node's disk holds, with tokens of both kinds.
+// copyKeys returns the credentials on a node's disk, and tokens of both kinds.
 func (s *space) copyKeys(ctx context.Context, node string) (nodeKeys, error) {
 	keys, err := s.keysOf(node)
 	if err != nil {
@@ -101,7 +101,7 @@ func (s *space) copyKeys(ctx context.Context, node string) (nodeKeys, error) {
 }
 
 func (b *Bed) rotateUnderLoad(ctx context.Context, pods []corev1.Pod) error {
-	if err := b.askThroughPods(ctx, pods); err != nil { // they read the authority now
+	if err := b.askThroughPods(ctx, pods); err != nil { // they read the CA now
 		return err
 	}
 	var load sync.WaitGroup
@@ -133,7 +133,7 @@ func (b *Bed) rotateUnderLoad(ctx context.Context, pods []corev1.Pod) error {
 	return errors.Join(append(failed[:min(len(failed), 10)], b.askThroughPods(ctx, pods))...)
 }
 
-// rotateUnderFaults has a fault in each stage.
+// rotateUnderFaults injects a fault in each stage.
 func (b *Bed) rotateUnderFaults(ctx context.Context) error {
 	first, last := b.Nodes[0], b.Nodes[len(b.Nodes)-1]
 	await := func(text string) error {
@@ -169,7 +169,7 @@ func (b *Bed) rotateUnderFaults(ctx context.Context) error {
 	return nil
 }
 
-// askThroughPods has each pod ask the API, by a request from another node.
+// askThroughPods makes each pod call the API, triggered by a request from another node.
 func (b *Bed) askThroughPods(ctx context.Context, pods []corev1.Pod) error {
 	for _, p := range pods {
 		from := append(b.Others(p.Spec.NodeName), p.Spec.NodeName)[0]
@@ -220,7 +220,8 @@ func (s *space) checkReplaced(ctx context.Context, via string, old nodeKeys) err
 	}))...)
 }
 
-// checkPodsWork needs the controllers, and the ways from the API to the kubelets and back.
+// checkPodsWork exercises the controllers and the connections between API servers and kubelets in
+// both directions.
 func (s *space) checkPodsWork(ctx context.Context, via string) error {
 	if err := s.scale(ctx, via, "web", len(s.Nodes)+1); err != nil {
 		return err

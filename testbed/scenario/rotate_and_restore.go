@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Rotate replaces the members' keys while a client writes: no write fails, the
-// replicas are equal, a token made before is useless, and a daemon that is
-// killed afterwards is a member again.
+// Rotate replaces the members' keys while a client writes. No write may fail, the replicas must be
+// equal, an older token must be refused, and a daemon that is killed afterwards must be able to
+// return.
 func (b *Bed) Rotate(ctx context.Context) error {
 	via, by := b.Nodes[0], b.Nodes[len(b.Nodes)-1]
 	leader, err := b.OneLeader(ctx, b.Nodes)
@@ -86,10 +86,9 @@ func (b *Bed) Rotate(ctx context.Context) error {
 	return s.end(ctx, via)
 }
 
-// Restore makes a backup on one node, changes and deletes what is in it, and
-// brings it back into the living cluster through another. With fresh, it also
-// makes a new cluster of it: a node leaves, begins from the backup, and joins
-// the old cluster again afterwards.
+// Restore takes a backup on one node, changes and deletes its objects, and restores it into the
+// running cluster through another node. With fresh, it also creates a new cluster from the backup:
+// a node leaves, starts from the backup, and then rejoins the old cluster.
 func (b *Bed) Restore(ctx context.Context, fresh bool) error {
 	const file = "/tmp/cluster.backup"
 	via, by := b.Nodes[0], b.Nodes[len(b.Nodes)-1]
@@ -154,7 +153,7 @@ func (b *Bed) Restore(ctx context.Context, fresh bool) error {
 	return s.end(ctx, via)
 }
 
-// want checks what ConfigMaps hold, "" for none.
+// want checks the values of ConfigMaps; "" means absent.
 func (s *space) want(ctx context.Context, via string, want map[string]string) error {
 	for name, is := range want {
 		data, err := s.data(ctx, via, name)
@@ -165,7 +164,7 @@ func (s *space) want(ctx context.Context, via string, want map[string]string) er
 	return nil
 }
 
-// beginFrom has a node leave and begin a new cluster from a backup on its disk.
+// beginFrom makes a node leave and start a new cluster from a backup on its disk.
 func (s *space) beginFrom(ctx context.Context, node, file string) error {
 	if _, err := s.on(ctx, node, nil, "moot", "leave"); err != nil {
 		return err

@@ -16,43 +16,42 @@ import (
 	"github.com/mootkube/moot/testbed/leak"
 )
 
-// Options say what cluster to make.
+// Options describe the cluster to create.
 type Options struct {
 	// Bin is the directory of the binaries, absolute.
 	Bin string
-	// Older is the directory below Bin of the version that nodes run at first. Empty: they
-	// run what is in Bin itself.
+	// Older is the subdirectory of Bin with the version that nodes start with. Empty means Bin
+	// itself.
 	Older string
-	// Rival has the machines run something else than Moot, which do then makes a cluster.
+	// Rival configures the machines to run another system instead of Moot. The do function of Run
+	// must then form the cluster.
 	Rival func(*testbed.Config)
-	// Daemon has further flags of all daemons.
+	// Daemon holds additional flags for all daemons.
 	Daemon []string
-	// Nodes is how many.
+	// Nodes is the number of nodes.
 	Nodes int
-	// Disk is the size of a disk of each node's own, in bytes; see [testbed.Config].
+	// Disk is the size of each node's separate disk, in bytes; see [testbed.Config].
 	Disk int64
-	// Out takes what is measured, a line each.
+	// Out receives the measurements, one per line.
 	Out io.Writer
-	// Progress takes what the testbed does. Nil discards it.
+	// Progress receives the testbed's progress lines. Nil discards them.
 	Progress io.Writer
 	// Patience bounds each wait for a condition.
 	Patience time.Duration
-	// Logs is the directory that gets the daemons' whole logs after an error.
-	// Empty keeps none.
+	// Logs is the directory for the daemons' full logs after an error. If empty, they are not kept.
 	Logs string
-	// BPF compares the eBPF objects of the whole kernel before and after, too.
-	// Nothing else may load any in the meantime.
+	// BPF also compares all eBPF objects in the kernel before and after. Nothing else may load any
+	// in the meantime.
 	BPF bool
-	// NoLeakCheck does not look for what is left on the machine, so that other
-	// clusters can come and go meanwhile.
+	// NoLeakCheck skips the check for leftovers on the host, so that other clusters can run at the
+	// same time.
 	NoLeakCheck bool
 	// Only limits the run-once scenarios to the parts whose title contains it.
 	Only string
 }
 
-// Run makes a cluster, hands it to do, and takes it down. What is left of it
-// on the machine is an error. On an error of do the daemons' last words go to
-// Progress, and all of their logs to the directory of that name.
+// Run creates a cluster, calls do, and removes the cluster. Any leftovers on the host are an error.
+// If do fails, the end of each daemon's log goes to Progress, and the full logs go to Logs.
 func Run(ctx context.Context, o Options, do func(context.Context, *Bed) error) (err error) {
 	if os.Geteuid() != 0 {
 		return errors.New("needs root: namespaces, mounts and cgroups; run it with sudo")
@@ -110,8 +109,7 @@ func Run(ctx context.Context, o Options, do func(context.Context, *Bed) error) (
 	return do(ctx, b)
 }
 
-// guard starts a process that outlives this one, if only for a moment: when
-// we are gone without a word it takes the cluster down.
+// guard starts a process that removes the cluster if this process dies without calling release.
 func guard(bin, dir string) (release func(), err error) {
 	ours, theirs, err := os.Pipe()
 	if err != nil {
@@ -131,7 +129,7 @@ func guard(bin, dir string) (release func(), err error) {
 	}, ours.Close()
 }
 
-// end takes the cluster down, twice as down may be repeated.
+// end removes the cluster. It calls Down twice, to check that it is idempotent.
 func end(c *testbed.Cluster, dir string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
@@ -143,7 +141,7 @@ func end(c *testbed.Cluster, dir string) error {
 	return os.RemoveAll(dir)
 }
 
-// leftSince is an error if the machine has something that it did not have before.
+// leftSince returns an error if the host has resources that it did not have before.
 func leftSince(before leak.Snapshot) error {
 	after, err := leak.Take()
 	if err != nil {
@@ -155,8 +153,7 @@ func leftSince(before leak.Snapshot) error {
 	return nil
 }
 
-// lastWords writes the end of each daemon's log, and keeps the whole of it
-// where logs are kept.
+// lastWords writes the end of each daemon's log, and saves the full logs if [Options.Logs] is set.
 func (b *Bed) lastWords(w io.Writer) error {
 	for _, node := range b.Nodes {
 		var log strings.Builder

@@ -30,16 +30,16 @@ const (
 `
 )
 
-// external is a cluster with nodes that use a containerd beside the daemon.
+// external is a cluster whose nodes use an external containerd.
 type external struct {
 	*space
-	via      string            // has the daemon's own
-	programs map[string]string // for each other node, the directory of its containerd below the binaries
+	via      string            // uses the built-in containerd
+	programs map[string]string // for each other node, the subdirectory of Bin with its containerd
 	stop     map[string]func() error
 }
 
-// Runtime has all nodes but the first change to a containerd of their own, each to another
-// version. Pods work there, and outlive restarts of the daemon and of containerd.
+// Runtime switches all nodes except the first to an external containerd, each to a different
+// version. Pods must work there and survive restarts of the daemon and of containerd.
 func (b *Bed) Runtime(ctx context.Context) (err error) {
 	s, err := b.space(ctx, "runtime", b.Nodes[0])
 	if err != nil {
@@ -125,8 +125,7 @@ func (e *external) change(ctx context.Context) (string, error) {
 	return versions + " and all pods are ready", err
 }
 
-// turn gives a node another runtime, as the manual says, and tries it first without
-// ending the pods.
+// turn switches a node's runtime as documented. It first tries to do so without stopping the pods.
 func (e *external) turn(ctx context.Context, node, setting string) error {
 	if _, err := e.on(ctx, node, nil, "sh", "-c", `mkdir -p /etc/moot && echo "$0" >/etc/moot/config.yaml`, setting); err != nil {
 		return err
@@ -183,7 +182,7 @@ func (e *external) images(ctx context.Context) (string, error) {
 	return "imported, listed and removed", nil
 }
 
-// use works with the pods of the nodes that have changed.
+// use exercises the pods on the switched nodes.
 func (e *external) use(ctx context.Context) (string, error) {
 	pods, err := e.pods(ctx, e.via, "web")
 	if err != nil {
@@ -217,7 +216,7 @@ func (e *external) use(ctx context.Context) (string, error) {
 	return fmt.Sprintf("all %d pods, 100 requests from each", len(pods)), err
 }
 
-// containers are those of all pods, by their IDs.
+// containers returns the containers of all pods, by ID.
 func (e *external) containers(ctx context.Context) (map[string]string, error) {
 	pods, err := e.pods(ctx, e.via, "web")
 	ids := map[string]string{}
@@ -229,7 +228,7 @@ func (e *external) containers(ctx context.Context) (map[string]string, error) {
 	return ids, err
 }
 
-// whole waits until all pods are ready, and compares their containers with those before.
+// whole waits until all pods are ready, and compares their containers with before.
 func (e *external) whole(ctx context.Context, before map[string]string) error {
 	if err := e.settle(ctx, e.via, "web", e.Nodes); err != nil {
 		return err
@@ -343,7 +342,7 @@ func (e *external) back(ctx context.Context) (string, error) {
 	return "its pods run again", e.runs(ctx, node, 15)
 }
 
-// reset takes a node out, and looks at what is left in its containerd.
+// reset removes a node and checks what is left in its containerd.
 func (e *external) reset(ctx context.Context) (string, error) {
 	for _, node := range e.others() {
 		if out, err := e.on(ctx, node, nil, "moot", "reset", "--yes"); err != nil {

@@ -15,9 +15,9 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// Addresses of Services that belong to no machine: a route leads to them.
+// Service addresses that belong to no machine and are reached through a route.
 const (
-	balancedIP = "203.0.113.10" // of the Service all is about
+	balancedIP = "203.0.113.10" // of the main Service
 	edgeIP     = "203.0.113.11"
 	fencedIP   = "203.0.113.12"
 	externalIP = "198.51.100.20"
@@ -25,7 +25,7 @@ const (
 
 const (
 	backends = 6
-	// served is how long a part waits for what it has changed to be served.
+	// served is how long a check waits for its change to take effect.
 	served = 20 * time.Second
 )
 
@@ -34,8 +34,8 @@ const (
 type shop struct {
 	*space
 	via     string // whose API is used
-	tries   int    // for each address from each place
-	even    int    // to see how evenly they are spread
+	tries   int    // requests per address and client location
+	even    int    // requests to measure the distribution
 	machine *testbed.Machine
 	asker   string // a pod, on the last node
 	pod     place
@@ -44,9 +44,8 @@ type shop struct {
 	addrs   map[string]netip.Addr
 }
 
-// Services asks a Deployment of six through Services of every kind, from a pod,
-// from every node and from outside. What fails is noted, and the rest is tried
-// all the same.
+// Services sends requests to a Deployment of six pods through every kind of Service: from a pod,
+// from every node and from outside. It records failures and continues.
 func (b *Bed) Services(ctx context.Context, tries, even int) error {
 	s, err := b.openShop(ctx, tries, even)
 	if err != nil {
@@ -121,7 +120,7 @@ func (b *Bed) openShop(ctx context.Context, tries, even int) (*shop, error) {
 	return s, s.podReady(ctx, s.asker)
 }
 
-// runPod makes a pod of the web app on a node, changed as one likes.
+// runPod creates a web app pod on a node, after applying change to its spec.
 func (s *shop) runPod(ctx context.Context, name, node string, change func(*corev1.PodSpec)) error {
 	c, err := s.Client(s.via)
 	if err != nil {
@@ -155,8 +154,8 @@ func (s *shop) podReady(ctx context.Context, name string) error {
 	})
 }
 
-// expose makes a Service that leads port 80 to port 8080 of the pods with the
-// label, changed as one likes, and returns it as it is then.
+// expose creates a Service that maps port 80 to port 8080 of the labelled pods, after applying
+// change. It returns the created object.
 func (s *shop) expose(ctx context.Context, name, app string, kind corev1.ServiceType, change func(*corev1.ServiceSpec)) (*corev1.Service, error) {
 	c, err := s.Client(s.via)
 	if err != nil {
@@ -175,8 +174,8 @@ func (s *shop) expose(ctx context.Context, name, app string, kind corev1.Service
 	return svc, nil
 }
 
-// balanced does what a cloud's load balancer would: it gives a Service an
-// address. The route to it is the machine's.
+// balanced gives a Service an address, like a cloud load balancer. The external machine needs a
+// route to it.
 func (s *shop) balanced(ctx context.Context, svc *corev1.Service, ip string) error {
 	return s.patchService(ctx, svc.Name, fmt.Sprintf(`{"status":{"loadBalancer":{"ingress":[{"ip":%q}]}}}`, ip), "status")
 }
@@ -193,7 +192,7 @@ func (s *shop) patchService(ctx context.Context, name, patch string, subresource
 	return nil
 }
 
-// route leads an address by way of a node, for the machine outside.
+// route adds a route on the external machine to an address through a node.
 func (s *shop) route(ip, node string) error {
 	addr, err := netip.ParseAddr(ip)
 	if err != nil {
@@ -202,15 +201,15 @@ func (s *shop) route(ip, node string) error {
 	return s.machine.Route(netip.PrefixFrom(addr, addr.BitLen()), s.addrs[node])
 }
 
-// soon waits until what a part has changed is served, with a patience of its
-// own: what is not is a finding, and other parts wait.
+// soon waits until a check's change takes effect. It has a separate, short timeout, because a delay
+// is a failure and other checks are waiting.
 func (s *shop) soon(ctx context.Context, what string, try func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, served)
 	defer cancel()
 	return s.eventually(ctx, what, try)
 }
 
-// soonAnswered waits until all addresses answer from a place.
+// soonAnswered waits until all addresses respond to a client location.
 func (s *shop) soonAnswered(ctx context.Context, from place, udp bool, addresses ...string) error {
 	return s.soon(ctx, "served to "+from.name, func(ctx context.Context) error {
 		reports, err := from.ask(ctx, question{tries: 2, udp: udp, timeout: time.Second}, addresses...)

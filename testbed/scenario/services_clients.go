@@ -15,13 +15,13 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// place is where clients of Services are: each runs the web app there.
+// place is a client location. The client is the web app's binary.
 type place struct {
 	name string
 	run  func(ctx context.Context, args ...string) (string, error)
 }
 
-// nodePlace is a node itself, beside its pods.
+// nodePlace is a node's host network.
 func (b *Bed) nodePlace(node string) place {
 	return place{name: node, run: func(ctx context.Context, args ...string) (string, error) {
 		return b.on(ctx, node, nil, append([]string{"testbed-web"}, args...)...)
@@ -35,7 +35,7 @@ func (s *space) podPlace(node, pod string) place {
 	}}
 }
 
-// machinePlace is a machine beside the nodes.
+// machinePlace is a machine outside the cluster.
 func machinePlace(m *testbed.Machine) place {
 	return place{name: "outside", run: func(ctx context.Context, args ...string) (string, error) {
 		var out, errOut bytes.Buffer
@@ -50,12 +50,12 @@ func machinePlace(m *testbed.Machine) place {
 	}}
 }
 
-// question says how addresses are asked, side by side.
+// question describes the requests that are sent concurrently to each address.
 type question struct {
 	tries   int
 	udp     bool
-	timeout time.Duration // of one try; 0: the client's own
-	port    int           // to ask from; 0: any
+	timeout time.Duration // per request; 0: the client's default
+	port    int           // source port; 0: any
 }
 
 // ask returns a report for each address.
@@ -85,7 +85,7 @@ func (p place) ask(ctx context.Context, q question, addresses ...string) ([]call
 	return reports, nil
 }
 
-// askOne asks one address.
+// askOne returns the report for one address.
 func (p place) askOne(ctx context.Context, q question, address string) (caller.Report, error) {
 	all, err := p.ask(ctx, q, address)
 	if err != nil {
@@ -94,7 +94,7 @@ func (p place) askOne(ctx context.Context, q question, address string) (caller.R
 	return all[0], nil
 }
 
-// answered is an error unless every try of every report was answered.
+// answered returns an error unless every request in every report was answered.
 func (p place) answered(reports []caller.Report) error {
 	var errs []error
 	for _, r := range reports {
@@ -106,7 +106,7 @@ func (p place) answered(reports []caller.Report) error {
 	return errors.Join(errs...)
 }
 
-// silent is an error if any try was answered.
+// silent returns an error if any request was answered.
 func (p place) silent(reports ...caller.Report) error {
 	var errs []error
 	for _, r := range reports {
@@ -117,7 +117,7 @@ func (p place) silent(reports ...caller.Report) error {
 	return errors.Join(errs...)
 }
 
-// total joins counts of several reports.
+// total sums the counts of several reports.
 func total(reports []caller.Report, of func(caller.Report) map[string]int) map[string]int {
 	sum := map[string]int{}
 	for _, r := range reports {

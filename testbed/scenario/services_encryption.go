@@ -17,15 +17,16 @@ const (
 	encryptionPort = 7444
 )
 
-// secret looks whether packets between pods of different nodes can be read on their way,
-// also those to the port of another node, and those that a node sends on for clients outside.
+// secret checks whether packets between pods on different nodes are readable on the wire. This
+// includes packets to another node's node port, and packets that a node forwards for external
+// clients.
 func (s *shop) secret(ctx context.Context) (string, error) {
 	svc, err := s.service(ctx, "web")
 	if err != nil {
 		return "", err
 	}
 	pods := netip.MustParsePrefix(podNetwork)
-	asker := s.addrs[s.Nodes[len(s.Nodes)-1]] // the node of the pod that asks
+	asker := s.addrs[s.Nodes[len(s.Nodes)-1]] // the client pod's node
 	nodePort := s.nodePorts(svc.Spec.Ports[0].NodePort)[0]
 	var readable, encrypted atomic.Int64
 	var example atomic.Pointer[testbed.Packet]

@@ -12,8 +12,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// nodes has no load balancer: Services get the nodes' addresses, each port once and
-// none that a node itself uses. The address of a node that dies leaves.
+// nodes checks Services without a load balancer. They get the nodes' addresses, each port only
+// once, and no port that a node uses itself. A dead node's address is removed.
 func (s *shop) nodes(ctx context.Context) (string, error) {
 	if _, err := s.expose(ctx, "front", "web", corev1.ServiceTypeLoadBalancer, nil); err != nil {
 		return "", err
@@ -36,7 +36,7 @@ func (s *shop) nodes(ctx context.Context) (string, error) {
 	}
 	errs = append(errs,
 		s.pending(ctx, "late", 80, fmt.Sprintf("%s/front has port tcp/80", s.name)),
-		s.pending(ctx, "api", 6443, "port tcp/6443"), // this test goes on through that port
+		s.pending(ctx, "api", 6443, "port tcp/6443"), // this test keeps using that port
 		s.near(ctx), s.beside(ctx))
 
 	last := s.Nodes[len(s.Nodes)-1]
@@ -60,7 +60,7 @@ func (s *shop) nodes(ctx context.Context) (string, error) {
 		len(s.Nodes), seconds(gone)), errors.Join(errs...)
 }
 
-// given waits until a Service has the addresses of just these nodes.
+// given waits until a Service has the addresses of exactly these nodes.
 func (s *shop) given(ctx context.Context, name string, nodes []string) error {
 	var want []string
 	for _, node := range nodes {
@@ -83,7 +83,7 @@ func (s *shop) given(ctx context.Context, name string, nodes []string) error {
 	})
 }
 
-// pending makes a Service that gets no address, and waits for the Event that says why.
+// pending creates a Service that gets no address, and waits for the Event with the reason.
 func (s *shop) pending(ctx context.Context, name string, port int32, why string) error {
 	svc, err := s.expose(ctx, name, "web", corev1.ServiceTypeLoadBalancer, func(spec *corev1.ServiceSpec) { spec.Ports[0].Port = port })
 	if err != nil {
@@ -93,7 +93,7 @@ func (s *shop) pending(ctx context.Context, name string, port int32, why string)
 	return errors.Join(err, s.given(ctx, name, nil))
 }
 
-// toldOf is an error unless an Event on the Service says why.
+// toldOf returns an error unless an Event on the Service gives the reason.
 func (s *shop) toldOf(ctx context.Context, svc *corev1.Service, why string) error {
 	c, err := s.Client(s.via)
 	if err != nil {
@@ -111,7 +111,7 @@ func (s *shop) toldOf(ctx context.Context, svc *corev1.Service, why string) erro
 	return fmt.Errorf("none of %d Events says %q", len(events.Items), why)
 }
 
-// near is answered by the one pod on the first node alone, which sees the client.
+// near checks that only the pod on the first node responds, and that it sees the client's address.
 func (s *shop) near(ctx context.Context) error {
 	if _, err := s.expose(ctx, "near", "edge", corev1.ServiceTypeLoadBalancer, func(spec *corev1.ServiceSpec) {
 		spec.Ports[0].Port, spec.ExternalTrafficPolicy = 81, corev1.ServiceExternalTrafficPolicyLocal
@@ -129,7 +129,8 @@ func (s *shop) near(ctx context.Context) error {
 	return err
 }
 
-// beside wants a port that a program on the second node listens on: that node keeps it.
+// beside requests a port on which a process on the second node listens. That process must keep the
+// port.
 func (s *shop) beside(ctx context.Context) error {
 	if _, err := s.expose(ctx, "beside", "web", corev1.ServiceTypeLoadBalancer, func(spec *corev1.ServiceSpec) {
 		spec.Ports[0].Port = hostedPort

@@ -25,7 +25,7 @@ func (s *shop) service(ctx context.Context, name string) (*corev1.Service, error
 	return c.CoreV1().Services(s.name).Get(ctx, name, metav1.GetOptions{})
 }
 
-// sticky keeps each client on one pod, through each address.
+// sticky checks session affinity: each client stays on one pod, through each address.
 func (s *shop) sticky(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "sticky", "web", corev1.ServiceTypeNodePort, func(spec *corev1.ServiceSpec) {
 		spec.SessionAffinity = corev1.ServiceAffinityClientIP
@@ -59,9 +59,9 @@ func (s *shop) sticky(ctx context.Context) (string, error) {
 	return strings.Join(out, ", "), errors.Join(errs...)
 }
 
-// edge has one pod, on the first node: there packets from outside are answered,
-// with their source kept, and the health check port says so; elsewhere they get
-// no answer. Clients inside reach it from everywhere.
+// edge checks externalTrafficPolicy Local with one pod on the first node. That node answers
+// external packets, preserves their source, and reports healthy on the health check port. Other
+// nodes do not answer them. Internal clients reach the pod from everywhere.
 func (s *shop) edge(ctx context.Context) (string, error) {
 	if err := s.runPod(ctx, "edge", s.Nodes[0], nil); err != nil {
 		return "", err
@@ -136,7 +136,7 @@ func (s *shop) health(ctx context.Context, port int32) (string, error) {
 	return strings.Join(out, ", "), errors.Join(errs...)
 }
 
-// inner is the same pod for those who ask on its node, and nobody's else.
+// inner checks internalTrafficPolicy Local: only clients on the pod's node reach it.
 func (s *shop) inner(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "inner", "edge", corev1.ServiceTypeClusterIP, func(spec *corev1.ServiceSpec) {
 		local := corev1.ServiceInternalTrafficPolicyLocal
@@ -167,7 +167,7 @@ func (s *shop) inner(ctx context.Context) (string, error) {
 	return fmt.Sprintf("answered on %s alone; elsewhere %v", s.Nodes[0], how), errors.Join(errs...)
 }
 
-// fenced lets in the ranges it names only.
+// fenced checks that a Service admits only its source ranges.
 func (s *shop) fenced(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "fenced", "web", corev1.ServiceTypeLoadBalancer, func(spec *corev1.ServiceSpec) {
 		spec.LoadBalancerSourceRanges = []string{"192.0.2.0/24"}
@@ -178,7 +178,7 @@ func (s *shop) fenced(ctx context.Context) (string, error) {
 	if err := errors.Join(s.balanced(ctx, svc, fencedIP), s.route(fencedIP, s.Nodes[1])); err != nil {
 		return "", err
 	}
-	// Its cluster address shows when the node has it.
+	// Once the ClusterIP responds, the node has the Service.
 	if err := s.soonAnswered(ctx, s.hosts[1], false, at(svc.Spec.ClusterIP, 80)); err != nil {
 		return "", err
 	}
@@ -194,7 +194,7 @@ func (s *shop) fenced(ctx context.Context) (string, error) {
 	return fmt.Sprintf("kept out %v, and let in when named", r.Errors), errors.Join(errs...)
 }
 
-// headless is a name for the pods' own addresses.
+// headless checks that a headless Service resolves to the pods' addresses.
 func (s *shop) headless(ctx context.Context) (string, error) {
 	_, err := s.expose(ctx, "bare", "web", corev1.ServiceTypeClusterIP, func(spec *corev1.ServiceSpec) {
 		spec.ClusterIP = corev1.ClusterIPNone
@@ -234,8 +234,7 @@ func (s *shop) headless(ctx context.Context) (string, error) {
 	return fmt.Sprintf("the name gave all %d pods after %s", len(want), seconds(took)), s.pod.answered([]caller.Report{r})
 }
 
-// turn makes a NodePort Service a ClusterIP one and back while it is used
-// through its cluster address.
+// turn changes a Service from NodePort to ClusterIP and back while its ClusterIP is in use.
 func (s *shop) turn(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "turn", "web", corev1.ServiceTypeNodePort, nil)
 	if err != nil {
@@ -278,8 +277,8 @@ func (s *shop) turn(ctx context.Context) (string, error) {
 	return fmt.Sprintf("NodePort to ClusterIP: no node port was answered after %s; and back; 1000 tries through the ClusterIP meanwhile", seconds(gone)), errors.Join(errs...)
 }
 
-// sctp looks for the rules that serve an SCTP port: this kernel may have no such sockets.
-// testbed/conformance/run --vm connects through them.
+// sctp only checks the rules for an SCTP port, because this kernel may lack SCTP sockets.
+// testbed/conformance/run --vm tests real connections.
 func (s *shop) sctp(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "sctp", "web", corev1.ServiceTypeClusterIP, func(spec *corev1.ServiceSpec) {
 		spec.Ports[0].Protocol = corev1.ProtocolSCTP

@@ -16,7 +16,7 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// everywhere asks the Service of all kinds through all its addresses.
+// everywhere sends requests to every address of the main Service.
 func (s *shop) everywhere(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "web", "web", corev1.ServiceTypeLoadBalancer, func(spec *corev1.ServiceSpec) {
 		spec.ExternalIPs = []string{externalIP}
@@ -38,7 +38,7 @@ func (s *shop) everywhere(ctx context.Context) (string, error) {
 		got, err := s.allAddresses(ctx, from, svc, at(svc.Spec.ClusterIP, 80), at(balancedIP, 80), at(externalIP, 80))
 		all, asked = append(all, err), append(asked, got...)
 	}
-	// From outside, by way of each node in turn.
+	// From outside, through each node in turn.
 	for _, node := range s.Nodes {
 		if err := errors.Join(s.route(svc.Spec.ClusterIP, node), s.route(balancedIP, node), s.route(externalIP, node)); err != nil {
 			return "", err
@@ -57,8 +57,8 @@ func (s *shop) everywhere(ctx context.Context) (string, error) {
 		len(s.Nodes), tries, len(asked), millis(slowest)), errors.Join(all...)
 }
 
-// allAddresses asks node ports and the given addresses from one place, over TCP
-// and UDP; behind each protocol every pod has to answer.
+// allAddresses sends TCP and UDP requests from one place to the node ports and the given addresses.
+// Every pod must respond over each protocol.
 func (s *shop) allAddresses(ctx context.Context, from place, svc *corev1.Service, addresses ...string) ([]caller.Report, error) {
 	var all []caller.Report
 	var errs []error
@@ -85,8 +85,8 @@ func (s *shop) allAddresses(ctx context.Context, from place, svc *corev1.Service
 	return all, errors.Join(errs...)
 }
 
-// evenly looks at how answers are spread over the pods, of connections made
-// inside, where each is drawn, and from outside, where a table decides.
+// evenly checks how connections are distributed over the pods. Internal connections pick a pod at
+// random; external ones use a lookup table.
 func (s *shop) evenly(ctx context.Context) (string, error) {
 	svc, err := s.service(ctx, "web")
 	if err != nil {
@@ -126,7 +126,7 @@ func (s *shop) evenly(ctx context.Context) (string, error) {
 	return out.String(), errors.Join(errs...)
 }
 
-// ports looks whether each port leads to the container's port of that name.
+// ports checks that each port maps to the container port of the same name.
 func (s *shop) ports(ctx context.Context) (string, error) {
 	svc, err := s.service(ctx, "web")
 	if err != nil {
@@ -152,7 +152,7 @@ func (s *shop) ports(ctx context.Context) (string, error) {
 	return "80 leads to http 8080, 81 to other 9090, from a pod, a node and outside", errors.Join(errs...)
 }
 
-// hairpin lets a pod ask itself through a Service.
+// hairpin checks that a pod reaches itself through a Service.
 func (s *shop) hairpin(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "mirror", s.asker, corev1.ServiceTypeNodePort, nil)
 	if err != nil {
@@ -172,7 +172,7 @@ func (s *shop) hairpin(ctx context.Context) (string, error) {
 // hostedPort is where the pod of hosted listens.
 const hostedPort = 18080
 
-// hosted has a backend that listens on a node's own address.
+// hosted checks a backend that listens on a node's own address.
 func (s *shop) hosted(ctx context.Context) (string, error) {
 	err := s.runPod(ctx, "hosted", s.Nodes[1], func(spec *corev1.PodSpec) {
 		spec.HostNetwork = true
@@ -212,9 +212,9 @@ func (s *shop) hosted(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%d tries from everywhere to %s's port %d", tries, s.Nodes[1], hostedPort), errors.Join(errs...)
 }
 
-// twoWays reaches a pod through the node port of its own node and then by its
-// own address, or the ClusterIP, from the same port: what is kept of the first
-// connection must not meddle with the second.
+// twoWays connects to a pod through its own node's node port, and then through the pod's address or
+// the ClusterIP, from the same source port. State from the first connection must not affect the
+// second.
 func (s *shop) twoWays(ctx context.Context) (string, error) {
 	if err := s.runPod(ctx, "second", s.Nodes[1], nil); err != nil {
 		return "", err
@@ -250,7 +250,7 @@ func (s *shop) twoWays(ctx context.Context) (string, error) {
 	return fmt.Sprintf("%d connections from the same ports through %s and %s", asked, nodePort, cluster), errors.Join(errs...)
 }
 
-// empty has nobody behind it: who asks is refused, and need not wait.
+// empty checks that a Service without endpoints refuses connections at once.
 func (s *shop) empty(ctx context.Context) (string, error) {
 	svc, err := s.expose(ctx, "empty", "nobody", corev1.ServiceTypeNodePort, func(spec *corev1.ServiceSpec) {
 		spec.Ports = append(spec.Ports, corev1.ServicePort{Name: "datagrams", Port: 80, TargetPort: intstr.FromString("datagrams"), Protocol: corev1.ProtocolUDP})
@@ -282,7 +282,7 @@ func (s *shop) empty(ctx context.Context) (string, error) {
 	return "refused at once, TCP and UDP, through ClusterIP and node ports, from everywhere", errors.Join(errs...)
 }
 
-// proxied asks every API server for every pod, and for the Service.
+// proxied reaches every pod and the Service through every API server's proxy.
 func (s *shop) proxied(ctx context.Context) (string, error) {
 	pods, err := s.pods(ctx, s.via, "web")
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 )
 
-// hooked has every API server ask a webhook in a pod on the first node.
+// hooked checks that every API server calls a webhook in a pod on the first node.
 func (s *shop) hooked(ctx context.Context) (string, error) {
 	c, err := s.Client(s.via)
 	if err != nil {
@@ -60,7 +60,7 @@ func (s *shop) hooked(ctx context.Context) (string, error) {
 	return fmt.Sprintf("asked by %d API servers on %s", len(s.Nodes), s.Nodes[0]), errors.Join(errs...)
 }
 
-// webhook leads creations of ConfigMaps in the namespace to the pod.
+// webhook returns a configuration that sends ConfigMap creations in the namespace to the pod.
 func (s *shop) webhook(ca []byte) *admissionv1.MutatingWebhookConfiguration {
 	fail, none, path := admissionv1.Fail, admissionv1.SideEffectClassNone, "/mutate"
 	return &admissionv1.MutatingWebhookConfiguration{
@@ -79,7 +79,7 @@ func (s *shop) webhook(ca []byte) *admissionv1.MutatingWebhookConfiguration {
 	}
 }
 
-// seen creates an object by way of a node, which the webhook has to have changed.
+// seen creates an object through a node and checks that the webhook changed it.
 func (s *shop) seen(ctx context.Context, node string) error {
 	c, err := s.Client(node)
 	if err != nil {
@@ -94,7 +94,7 @@ func (s *shop) seen(ctx context.Context, node string) error {
 	return err
 }
 
-// serverSecret is a certificate of a server and its key, as a Secret has them.
+// serverSecret returns a server certificate and its key in the format of a TLS Secret.
 func serverSecret(name string) (cert, key []byte, err error) {
 	own, err := selfSigned(name, x509.ExtKeyUsageServerAuth)
 	if err != nil {

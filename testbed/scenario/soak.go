@@ -8,15 +8,15 @@ import (
 )
 
 const (
-	soakLap     = 5 * time.Minute // after which all is checked, as a check wants all calls in memory
-	soakWrites  = 20              // a second, while several nodes fail
+	soakLap     = 5 * time.Minute // time between checks; a check needs all calls in memory
+	soakWrites  = 20              // per second, while several nodes fail
 	longestRest = 20 * time.Second
 )
 
-// Soak has one cluster live through random faults for a long time, lap by lap. In every
-// other lap one node fails at a time, and clients are answered as by one etcd; in the
-// others several do, and no acknowledged write is lost. A seed draws
-// the same faults; which nodes they meet depends on who leads.
+// Soak injects random faults into one cluster for a long time, in alternating laps. In one kind of
+// lap, one node fails at a time and responses must be consistent with a single etcd. In the other,
+// several nodes fail and no acknowledged write may be lost. The same seed gives the same faults,
+// but the affected nodes depend on the leader.
 func (b *Bed) Soak(ctx context.Context, d time.Duration, seed uint64) error {
 	began := time.Now()
 	for lap := uint64(1); time.Since(began) < d; lap++ {
@@ -36,7 +36,7 @@ func (b *Bed) Soak(ctx context.Context, d time.Duration, seed uint64) error {
 	return nil
 }
 
-// failAtRandom lets one node fail after the other, the leader as often as any other.
+// failAtRandom fails one node at a time, the leader as often as any other.
 func (b *Bed) failAtRandom(rnd *rand.Rand) failing {
 	return func(stop, ctx context.Context, state *power) error {
 		for stop.Err() == nil {

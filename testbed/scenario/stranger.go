@@ -20,10 +20,9 @@ import (
 
 const port = "7443" // Moot's own, on every node
 
-// Stranger attacks the port of one node from beside the cluster for a while:
-// garbage over TCP and UDP, TLS without a certificate and with one of a
-// stranger's making, silence, and the cluster's own packets once more. The
-// cluster must not notice, and the node not say much of it.
+// Stranger attacks one node's port from outside the cluster for d. It uses garbage over TCP and
+// UDP, TLS without a certificate and with a foreign one, idle connections, and replayed cluster
+// packets. The cluster must be unaffected, and the node must not log much.
 func (b *Bed) Stranger(ctx context.Context, victim string, d time.Duration, scan bool) error {
 	leader, err := b.OneLeader(ctx, b.Nodes)
 	if err != nil {
@@ -76,7 +75,7 @@ func (b *Bed) Stranger(ctx context.Context, victim string, d time.Duration, scan
 // Words of the log lines that strangers cause.
 var aboutStrangers = []string{"refused", "did not join", "handshake", "shake hands", "memberlist", "serf", "panic"}
 
-// vitals are what an attack might change on a node.
+// vitals are the properties of a node that an attack might change.
 type vitals struct {
 	pid, files, lines  int
 	rss                uint64
@@ -125,7 +124,7 @@ func (b *Bed) vitals(ctx context.Context, node string) (vitals, error) {
 	return v, err
 }
 
-// calm waits until the node holds hardly more open files than before.
+// calm waits until the node's number of open files is nearly back to its earlier value.
 func (b *Bed) calm(ctx context.Context, node string, before vitals) (vitals, error) {
 	var now vitals
 	err := b.eventually(ctx, node+" lets go of what strangers opened", func(ctx context.Context) error {
@@ -144,7 +143,7 @@ func (b *Bed) calm(ctx context.Context, node string, before vitals) (vitals, err
 	return now, err
 }
 
-// scan looks at every TCP port of a node. What answers must be known.
+// scan scans every TCP port of a node. Only known ports may be open.
 func (b *Bed) scan(ctx context.Context, addr string) error {
 	known := map[int]string{6443: "API", 7443: "Moot", 10250: "kubelet", 10256: "kube-proxy's health"}
 	found := make(chan int, 65536)
@@ -182,7 +181,7 @@ func (b *Bed) scan(ctx context.Context, addr string) error {
 	return nil
 }
 
-// attackCounts say what was thrown at the port.
+// attackCounts counts what was sent to the port.
 type attackCounts struct{ garbage, handshakes, silent, datagrams, replayed int }
 
 func (c attackCounts) String() string {
@@ -221,9 +220,8 @@ func (b *Bed) attack(ctx context.Context, victim, addr string, d time.Duration) 
 	return counts, err
 }
 
-// until calls do again and again until the time is over or the others fail. What do
-// begins before it is over may take longer: a deadline fails what is under way
-// before its context says that it is over.
+// until calls do repeatedly until the time is over or another attack fails. A call in progress may
+// run past the deadline, because a deadline fails operations before the context reports it.
 func until(ctx, others context.Context, do func(i int) error) error {
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
@@ -241,8 +239,7 @@ func until(ctx, others context.Context, do func(i int) error) error {
 	}
 }
 
-// throwGarbage connects, says something that is no TLS, and looks at the
-// answer: an alert at most.
+// throwGarbage connects and sends data that is not TLS. The response may be an alert at most.
 func (b *Bed) throwGarbage(ctx, others context.Context, addr string, count *int) error {
 	rnd := mrand.New(mrand.NewPCG(1, 2))
 	words := [][]byte{
@@ -274,8 +271,8 @@ func (b *Bed) throwGarbage(ctx, others context.Context, addr string, count *int)
 	})
 }
 
-// throwHandshakes speaks TLS, by every protocol, with no certificate and with
-// one of its own. Where a handshake may succeed, nothing may follow.
+// throwHandshakes tries TLS with every protocol, without a certificate and with a self-signed one.
+// If a handshake succeeds, no data may follow.
 func (b *Bed) throwHandshakes(ctx, others context.Context, addr string, count *int) error {
 	own, err := selfSigned("n1", x509.ExtKeyUsageClientAuth)
 	if err != nil {
@@ -311,8 +308,8 @@ func (b *Bed) throwHandshakes(ctx, others context.Context, addr string, count *i
 	})
 }
 
-// throwDatagrams sends noise of every length, by turns with the first byte of
-// a packet that is not encrypted.
+// throwDatagrams sends random datagrams of every length. Some start with the first byte of an
+// unencrypted packet.
 func (b *Bed) throwDatagrams(ctx, others context.Context, addr string, count *int) error {
 	conn, err := b.Dial(ctx, "", "udp", addr)
 	if err != nil {
@@ -336,10 +333,9 @@ func (b *Bed) throwDatagrams(ctx, others context.Context, addr string, count *in
 	})
 }
 
-// JoinRefused tries, from a node whose daemon is down, to join with a token
-// that is none, one of another secret, one that was revoked and one of another
-// cluster, and says how each is refused. Of the last, which is not sent to the
-// member, the member's log tells as well.
+// JoinRefused tries to join from a node whose daemon is down, and prints each refusal. It uses a
+// malformed token, one with a wrong secret, a revoked one, and one from another cluster. The last
+// is never sent to the member, but the member's log must report the attempt too.
 func (b *Bed) JoinRefused(ctx context.Context, from, to string) error {
 	addr, err := b.Addr(to)
 	if err != nil {
@@ -403,7 +399,7 @@ func (b *Bed) JoinRefused(ctx context.Context, from, to string) error {
 	return nil
 }
 
-// otherHex is text with its last digits changed.
+// otherHex returns text with its last digits changed.
 func otherHex(text string) string {
 	const changed = 6
 	return text[:len(text)-changed] + strings.Map(func(r rune) rune {

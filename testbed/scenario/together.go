@@ -25,9 +25,9 @@ const (
 	turns       = 1400
 )
 
-// Together has clients act at the same moment through different nodes, all of them
-// up, and checks that they are answered as by one etcd with several API servers. The
-// last of it are pairs of Helm upgrades.
+// Together runs concurrent clients through different nodes of a healthy cluster. It checks that the
+// responses are consistent with a single etcd behind several API servers. It ends with pairs of
+// concurrent Helm upgrades.
 func (b *Bed) Together(ctx context.Context, upgrades int, seed uint64) error {
 	if _, err := os.Stat(filepath.Join(b.opts.Bin, "helm")); err != nil && upgrades > 0 {
 		return fmt.Errorf("make accept-together builds helm: %w", err)
@@ -48,7 +48,7 @@ func (b *Bed) Together(ctx context.Context, upgrades int, seed uint64) error {
 	return errors.Join(append(errs, o.end(ctx, b.Nodes[0]))...)
 }
 
-// atOnce does something several times at the same moment.
+// atOnce calls do several times concurrently.
 func atOnce(times int, do func(i int)) {
 	start := make(chan struct{})
 	var all sync.WaitGroup
@@ -62,11 +62,11 @@ func atOnce(times int, do func(i int)) {
 	all.Wait()
 }
 
-// node is the i-th, around and around.
+// node returns the i-th node, wrapping around.
 func (o *observers) node(i int) string { return o.Nodes[i%len(o.Nodes)] }
 
-// calls has clients create the same names, and read and write in turns, and checks
-// what they were answered.
+// calls makes clients create the same names and take turns reading and writing, and checks the
+// responses.
 func (o *observers) calls(ctx context.Context) error {
 	pair := []*client{o.client(nameKind, 0), o.client(nameKind, 1)}
 	for n := range sameNames {
@@ -92,7 +92,7 @@ func (o *observers) calls(ctx context.Context) error {
 	return nil
 }
 
-// takeTurns increments counters of the client's own, each call through the next node.
+// takeTurns increments the client's private counters, each call through the next node.
 func (c *client) takeTurns(ctx context.Context) {
 	calls := c.id
 	next := func() string {

@@ -13,14 +13,14 @@ import (
 //go:embed chart
 var chart embed.FS
 
-// revision is one of a Helm release, as helm history lists it.
+// revision is a revision of a Helm release, as listed by helm history.
 type revision struct {
 	Number      int    `json:"revision"`
 	Description string `json:"description"`
 }
 
-// upgrades has pairs of Helm upgrades of one release begin at once, through two nodes,
-// and looks through the next one at the revisions that each pair has made.
+// upgrades starts pairs of concurrent Helm upgrades of one release through two nodes, and checks
+// the resulting revisions through the next node.
 func (o *observers) upgrades(ctx context.Context, pairs int) error {
 	for _, node := range o.Nodes {
 		if err := os.CopyFS(o.File(node, "/srv"), chart); err != nil {
@@ -65,7 +65,7 @@ func (o *observers) upgrade(ctx context.Context, node, name string) error {
 	return err
 }
 
-// revisions are the last ten or so; Helm deletes older ones.
+// revisions returns about the last ten revisions; Helm deletes older ones.
 func (o *observers) revisions(ctx context.Context, node string) (all []revision, err error) {
 	out, err := o.helm(ctx, node, "history", "word", "-o", "json")
 	if err == nil {
@@ -80,13 +80,13 @@ func (o *observers) revisions(ctx context.Context, node string) (all []revision,
 	return all, nil
 }
 
-// helm runs it on a node, on whose disk its cache goes.
+// helm runs Helm on a node, with its cache on that node's disk.
 func (o *observers) helm(ctx context.Context, node string, args ...string) (string, error) {
 	return o.on(ctx, node, []string{"HOME=/srv"}, append([]string{"helm", "-n", o.name}, args...)...)
 }
 
-// ownRevisions is an error unless each upgrade that succeeded has one revision of its
-// own after the last one of before, and none is missing between them.
+// ownRevisions returns an error unless each successful upgrade has exactly one revision after last,
+// and the revisions have no gaps.
 func ownRevisions(all []revision, last int, succeeded []string) error {
 	made := map[string]int{}
 	for _, r := range all {

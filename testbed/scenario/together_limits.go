@@ -25,7 +25,7 @@ const (
 	guardedStay    = 4
 )
 
-// quotas has more objects created at once than a quota allows, again and again.
+// quotas repeatedly creates more objects at once than a quota allows.
 func (o *observers) quotas(ctx context.Context) error {
 	exceeded, created := 0, 0
 	for range quotaRounds {
@@ -46,9 +46,9 @@ func (o *observers) quotas(ctx context.Context) error {
 	return nil
 }
 
-// fillQuota returns how many objects there are under a new quota in the end. It has a
-// namespace of its own, where nothing is deleted: after a delete the quota's
-// controller counts anew, and may miss what was created just before, with one etcd too.
+// fillQuota returns the final number of objects under a new quota. It uses a separate namespace and
+// deletes nothing there. After a delete, the quota controller recounts and may miss a recent
+// create, even with a single etcd.
 func (o *observers) fillQuota(ctx context.Context) (int, error) {
 	s, err := o.Bed.space(ctx, "quota", o.Nodes[0])
 	if err != nil {
@@ -64,7 +64,7 @@ func (o *observers) fillQuota(ctx context.Context) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("create a quota: %w", err)
 	}
-	// An API server holds it once it refuses a Service.
+	// An API server enforces the quota once it refuses a Service.
 	for _, node := range o.Nodes {
 		if err := o.every(ctx, 20*time.Millisecond, "the quota on "+node, func(ctx context.Context) error {
 			_, err := o.apis[node].CoreV1().Services(s.name).Create(ctx, &corev1.Service{
@@ -93,8 +93,8 @@ func (o *observers) fillQuota(ctx context.Context) (int, error) {
 	return max(len(all.Items), int(created.Load())), s.end(ctx, o.Nodes[0])
 }
 
-// evictions has all pods evicted at once of which a budget lets only some go, again
-// and again. Nothing replaces them meanwhile, so as many as are left were never fewer.
+// evictions repeatedly evicts all pods at once, while a disruption budget allows only some
+// evictions. Nothing replaces the pods meanwhile, so the final count is also the minimum.
 func (o *observers) evictions(ctx context.Context) error {
 	labels := map[string]string{"app": "guarded"}
 	budgets := o.apis[o.Nodes[0]].PolicyV1().PodDisruptionBudgets(o.name)
@@ -136,7 +136,7 @@ func (o *observers) evictions(ctx context.Context) error {
 	return nil
 }
 
-// evictAll tries to evict all pods at once and returns how many went.
+// evictAll tries to evict all pods at once and returns how many were evicted.
 func (o *observers) evictAll(ctx context.Context) (int, error) {
 	pods, err := o.pods(ctx, o.Nodes[0], "guarded")
 	if err != nil {
@@ -147,7 +147,7 @@ func (o *observers) evictAll(ctx context.Context) (int, error) {
 		err := o.apis[o.node(i)].PolicyV1().Evictions(o.name).Evict(ctx, &policyv1.Eviction{
 			ObjectMeta: metav1.ObjectMeta{Name: pods[i].Name, Namespace: o.name},
 		})
-		if !apierrors.IsTooManyRequests(err) { // what the budget says
+		if !apierrors.IsTooManyRequests(err) { // the budget's refusal
 			errs[i] = err
 		}
 	})

@@ -20,7 +20,7 @@ var upgradeManifest string
 
 const olderBackup = "/tmp/older.backup"
 
-// upgrade is a cluster whose nodes are upgraded under the clients of drop.
+// upgrade is a cluster whose nodes are upgraded while the clients of [drop] run.
 type upgrade struct {
 	*drop
 	late       string // off until the others are upgraded
@@ -28,15 +28,15 @@ type upgrade struct {
 	apart      bool // the older version cannot share a history
 	log        *ledger
 	power      power
-	held       string // objects that nobody changes, as the older version had them
-	containers string // that ran on it
+	held       string // unchanging objects, as stored by the older version
+	containers string // that ran under the older version
 }
 
-// Upgrade replaces the older version, which all nodes run, by the one under test, node by
-// node, while clients write through all nodes and ask a Service. No request to the Service
-// fails, no container starts again, no acknowledged write is missing, and in the end all
-// nodes have one history. One node is off all the while: it returns with the older version
-// and a change of its own. A backup of the older version becomes a new cluster.
+// Upgrade upgrades the nodes one by one from the older version to the version under test, while
+// clients write through all nodes and call a Service. No Service request may fail, no container may
+// restart, no acknowledged write may be lost, and all nodes must end with one history. One node is
+// off throughout, and returns with the older version and a local change. A backup from the older
+// version is restored as a new cluster.
 func (b *Bed) Upgrade(ctx context.Context) error {
 	all := b.Nodes
 	defer func() { b.Nodes = all }()
@@ -58,7 +58,7 @@ func (b *Bed) Upgrade(ctx context.Context) error {
 		return err
 	}
 	b.Nodes = all
-	u.log.field("shared-0", "late", "alone") // to be found from its return on
+	u.log.field("shared-0", "late", "alone") // must be present once the node has returned
 	return inTurn(ctx, u.returnLate, u.eachSeesOthers, u.nothingMissing,
 		func(ctx context.Context) error { return u.upgradeNode(ctx, u.late) },
 		u.oneHistory, u.component(all...), u.nothingMissing, u.restoreOlder)
@@ -74,7 +74,7 @@ func inTurn(ctx context.Context, steps ...func(context.Context) error) error {
 	return nil
 }
 
-// leaveOneBehind has a node change an object alone and switches it off.
+// leaveOneBehind changes an object on an isolated node and powers that node off.
 func (u *upgrade) leaveOneBehind(ctx context.Context) error {
 	for i := range chaosShared {
 		if err := u.config(ctx, u.client, fmt.Sprintf("shared-%d", i), nil); err != nil {
@@ -87,7 +87,7 @@ func (u *upgrade) leaveOneBehind(ctx context.Context) error {
 	if err := u.Unplug(ctx, u.late, false); err != nil {
 		return err
 	}
-	// Not from outside, where nothing reaches the node.
+	// Run on the node, because it is unreachable from outside.
 	err := u.eventually(ctx, "a change on "+u.late+" alone", func(ctx context.Context) error {
 		_, err := u.Kubectl(ctx, u.late, "-n", u.name, "patch", "configmap", "shared-0", "-p", `{"data":{"late":"alone"}}`)
 		return err
@@ -98,7 +98,7 @@ func (u *upgrade) leaveOneBehind(ctx context.Context) error {
 	return u.Crash(ctx, u.late)
 }
 
-// fill deploys what a cluster has, and notes its objects and containers.
+// fill deploys typical workloads and records the objects and containers.
 func (u *upgrade) fill(ctx context.Context) error {
 	if err := u.WaitWhole(ctx, u.Nodes); err != nil {
 		return err
@@ -133,12 +133,12 @@ func (u *upgrade) fill(ctx context.Context) error {
 	return err
 }
 
-// objects are those that nobody changes, as a node has them.
+// objects returns the unchanging objects from a node.
 func (u *upgrade) objects(ctx context.Context, node string) (string, error) {
 	return u.Kubectl(ctx, node, "-n", u.name, "get", "words,configmaps,secrets,services", "-l", "part=held", "-o", "yaml")
 }
 
-// running lists the containers with their nodes and starts, but for those of the late node.
+// running lists the containers with their nodes and starts, except those on the late node.
 func (u *upgrade) running(ctx context.Context, via string) (string, error) {
 	out, err := u.Kubectl(ctx, via, "-n", u.name, "get", "pods", "-o", `jsonpath={range .items[*]}{.spec.nodeName} {.metadata.name} `+
 		`{.status.containerStatuses[*].containerID} {.status.containerStatuses[*].state.running.startedAt}{"\n"}{end}`)
@@ -168,7 +168,7 @@ func (u *upgrade) upgradeUnderWrites(ctx context.Context) error {
 	return errors.Join(err, writers.Wait())
 }
 
-// nothingMissing compares the nodes with each other and with what was acknowledged.
+// nothingMissing compares the nodes with each other and with the acknowledged writes.
 func (u *upgrade) nothingMissing(ctx context.Context) error {
 	if _, err := u.SameDigest(ctx, u.Nodes); err != nil {
 		return err
@@ -196,8 +196,8 @@ func (u *upgrade) upgradeNode(ctx context.Context, node string) error {
 	return inTurn(ctx, u.sameContainers, u.eachSeesOthers, func(ctx context.Context) error { return u.warned(ctx, node) })
 }
 
-// underClients does something of which the clients of the Service may notice so much, and
-// no trouble for longer than promised.
+// underClients calls do and checks that the Service's clients noticed no more than allowed, and for
+// no longer than promised.
 func (u *upgrade) underClients(ctx context.Context, what string, allowed tolerance, do func(context.Context) error) error {
 	err := u.tryFault(ctx, fault{what: what, allowed: allowed, do: do, after: func(ctx context.Context) error {
 		return errors.Join(u.WaitWhole(ctx, u.Nodes), u.backendsReady(ctx, u.Nodes))
@@ -208,7 +208,7 @@ func (u *upgrade) underClients(ctx context.Context, what string, allowed toleran
 	return nil
 }
 
-// sameContainers waits until all nodes tell of the containers of before.
+// sameContainers waits until all nodes report the original containers.
 func (u *upgrade) sameContainers(ctx context.Context) error {
 	return u.eventually(ctx, "the containers of before", func(ctx context.Context) error {
 		for _, node := range u.Nodes {
@@ -240,7 +240,7 @@ func (u *upgrade) eachSeesOthers(ctx context.Context) error {
 	return nil
 }
 
-// warned waits until a node tells to upgrade those that run the older version, and no others.
+// warned waits until a node advises upgrading exactly the nodes that run the older version.
 func (u *upgrade) warned(ctx context.Context, via string) error {
 	var older []string
 	if u.apart {
@@ -264,8 +264,8 @@ func (u *upgrade) warned(ctx context.Context, via string) error {
 	})
 }
 
-// oneHistory waits until objects have the same resourceVersions on all nodes, and are what
-// they were.
+// oneHistory waits until the objects have the same resourceVersions on all nodes and are otherwise
+// unchanged.
 func (u *upgrade) oneHistory(ctx context.Context) error {
 	began := time.Now()
 	err := u.eventually(ctx, "the same objects and resourceVersions on all nodes", func(ctx context.Context) error {
@@ -291,7 +291,7 @@ func (u *upgrade) oneHistory(ctx context.Context) error {
 	return nil
 }
 
-// sameObjects is an error if any differs from what the older version had, but for its
+// sameObjects returns an error if any object has changed since the older version, apart from its
 // resourceVersion.
 func (u *upgrade) sameObjects(now string) error {
 	const version = "    resourceVersion: "
@@ -301,7 +301,7 @@ func (u *upgrade) sameObjects(now string) error {
 	return nil
 }
 
-// withoutLines leaves out the lines that begin so.
+// withoutLines removes the lines with a prefix.
 func withoutLines(text, begin string) string {
 	var b strings.Builder
 	for line := range strings.Lines(text) {
@@ -326,7 +326,7 @@ func (u *upgrade) returnLate(ctx context.Context) error {
 	return u.warned(ctx, u.client)
 }
 
-// restoreOlder makes a new cluster of the older version's backup.
+// restoreOlder creates a new cluster from the older version's backup.
 func (u *upgrade) restoreOlder(ctx context.Context) error {
 	b, err := os.ReadFile(u.File(u.client, olderBackup))
 	if err != nil {

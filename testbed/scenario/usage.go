@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Usage has kubectl on each of the nodes tell what all of them use.
+// Usage checks that kubectl on each of the nodes shows the resource usage of all of them.
 func (b *Bed) Usage(ctx context.Context, nodes []string) error {
 	for _, via := range nodes {
 		err := b.eventually(ctx, "kubectl top on "+via, func(ctx context.Context) error {

@@ -22,8 +22,7 @@ type sightings struct {
 	last chan struct{}
 }
 
-// saw notes that changes up to n are visible: a watch may show a later one
-// alone.
+// saw records that all changes up to n are visible. A watch may skip to a later change.
 func (s *sightings) saw(n int, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -35,9 +34,9 @@ func (s *sightings) saw(n int, now time.Time) {
 	}
 }
 
-// Spread makes changes of an object of some size through one node, one at a
-// time, and measures when a watch on each node shows them, all by the clock of
-// this process. Then it compares the digests.
+// Spread changes an object through one node, one change at a time, and measures when a watch on
+// each node shows each change. All times come from this process's clock. Then it compares the
+// digests.
 func (b *Bed) Spread(ctx context.Context, from string, changes, size int, every time.Duration) error {
 	s, err := b.space(ctx, "spread", from)
 	if err != nil {
@@ -109,7 +108,7 @@ func (s *space) watchChange(ctx context.Context, node string) (watch.Interface, 
 	return in, nil
 }
 
-// run takes a watch's events until the last change is seen.
+// run reads a watch's events until it has seen the last change.
 func (w *sightings) run(ctx context.Context, in watch.Interface) error {
 	for {
 		select {

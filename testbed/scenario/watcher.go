@@ -12,21 +12,20 @@ import (
 	"github.com/mootkube/moot/testbed/history"
 )
 
-// watchFor is how long a follower watches before it goes on with a new watch.
+// watchFor is how long a follower uses a watch before it starts a new one.
 const watchFor = 5 * time.Second
 
-// follower lists the ConfigMaps once and watches them from there, with one watch
-// after the other, each through another node if it moves. It lists again only
-// where a node refuses to go on.
+// follower lists the ConfigMaps once and then follows them with a series of watches, each through
+// another node if it moves. It relists only if a node refuses to resume.
 type follower struct {
 	*client
 	moves   bool
-	version string // up to which it has been told; "": list first
+	version string // last version received; "": list first
 	watches []history.Watch
 	refused int // how often a version was too old for a node
 }
 
-// follow goes on until ctx ends, or until it has seen the last object.
+// follow runs until ctx ends or it has seen the last object.
 func (f *follower) follow(ctx context.Context, last string) {
 	wait := time.NewTicker(observeEvery)
 	defer wait.Stop()
@@ -96,7 +95,7 @@ func (f *follower) watch(ctx context.Context, node, last string) (done bool) {
 	return false
 }
 
-// failed has the follower list again if the node does not know its version.
+// failed makes the follower relist if the node does not know its version.
 func (f *follower) failed(err error) {
 	if apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
 		f.refused++

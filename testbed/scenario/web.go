@@ -18,8 +18,8 @@ var webManifest string
 // WebManifest is a web service with six replicas, deployment/web, on port 30080 of all nodes.
 func WebManifest() string { return webManifest }
 
-// WebClients are clients of that service outside of the cluster, which know all nodes. They
-// tell note of each request.
+// WebClients returns external clients of the web service that know all nodes. They call note for
+// each request.
 func (b *Bed) WebClients(note func(began time.Time, answer caller.Answer, err error)) (*caller.Crowd, error) {
 	c := &caller.Crowd{Note: note, Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		return b.Dial(ctx, "", network, addr)

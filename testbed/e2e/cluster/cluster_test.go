@@ -84,7 +84,7 @@ func all(ctx context.Context, t *testing.T, b *scenario.Bed) error {
 	return nil
 }
 
-// kubectl asks each node for all, and writes through it.
+// kubectl checks through each node that all nodes are Ready, and writes an object there.
 func kubectl(ctx context.Context, b *scenario.Bed) error {
 	for _, node := range b.Nodes {
 		out, err := b.Kubectl(ctx, node, "wait", "--for=condition=Ready", "node", "--all", "--timeout=3m")
