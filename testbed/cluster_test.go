@@ -75,7 +75,7 @@ func status(t *testing.T, c *Cluster, node string) NodeStatus {
 	return NodeStatus{}
 }
 
-// A whole life of a cluster of three, then nothing of it is left.
+// A cluster of three nodes goes through its whole lifecycle and leaves nothing behind.
 func TestLifeAndNothingLeft(t *testing.T) {
 	c := newCluster(t, nil)
 	before, err := leak.Take()
@@ -157,7 +157,7 @@ func testIsolation(t *testing.T, c *Cluster) {
 	if a, b := mustOn(t, c, "n1", "cat /etc/machine-id"), mustOn(t, c, "n2", "cat /etc/machine-id"); a == b || len(a) != 32 {
 		t.Errorf("machine ids %q and %q", a, b)
 	}
-	// A cgroup path is relative to the node's root, everywhere the exec leaf.
+	// Cgroup paths are relative to the node's root, and are the exec leaf in every hierarchy.
 	hs, err := hierarchies()
 	if err != nil {
 		t.Fatal(err)
@@ -186,7 +186,7 @@ func testIsolation(t *testing.T, c *Cluster) {
 			t.Errorf("n2 sees %s of n1", path)
 		}
 	}
-	// No way out: no uplink, and a quick answer instead of silence.
+	// There is no uplink, and connections to the outside fail fast.
 	if out, code := on(t, c, "n1", "ip -o link | grep -c .; ip route get 192.0.2.1; curl -sS --max-time 10 http://192.0.2.1/ 2>&1"); code == 0 || !strings.Contains(out, "192.0.2.1 via 10.77.0.1") {
 		t.Errorf("the way to the world: exit status %d, %q", code, out)
 	}
@@ -260,7 +260,7 @@ func testLose(t *testing.T, c *Cluster) {
 	}
 	from, to := s.Nodes[0].Init.PID, s.Nodes[1].Addr
 	const tries = 100
-	// With half of the frames lost, a question and its answer pass one time in four.
+	// With half of the frames lost, one in four round trips succeeds.
 	for _, want := range []struct{ percent, least, most int }{{100, 0, 0}, {50, 5, 60}, {0, tries, tries}} {
 		if err := c.Lose(t.Context(), want.percent, "n1"); err != nil {
 			t.Fatal(err)
@@ -337,8 +337,7 @@ func testPause(t *testing.T, c *Cluster) {
 	}
 }
 
-// A node has the programs of the version installed on it, also after a crash; the others
-// keep theirs.
+// A node uses its installed version, even after a crash. The other nodes keep theirs.
 func testInstall(t *testing.T, c *Cluster) {
 	daemon := c.cfg.Daemon[0]
 	if err := os.MkdirAll(filepath.Join(c.cfg.Bin, "older"), 0o755); err != nil {
@@ -433,7 +432,7 @@ func firstHierarchy(t *testing.T) hierarchy {
 	return hs[0]
 }
 
-// A daemon that ends before it is ready fails up, quickly and with its words.
+// If a daemon exits before it is ready, Up fails quickly and includes its output.
 func TestUpOfAFailingDaemon(t *testing.T) {
 	c := newCluster(t, func(cfg *Config) { cfg.DaemonArgs = []string{"--fail", "port 6443 is busy"} })
 	begin := time.Now()

@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// A delayed node answers later, and is cut off and loses frames as any other, before and
-// after a crash. What delays it is returned, for n2, which stays delayed.
+// A delayed node responds later, and partitions and packet loss still apply to it, before and after
+// a crash. n2 stays delayed; testDelay returns the process that delays it.
 func testDelay(t *testing.T, c *Cluster) process {
 	if err := CanDelay(); err != nil {
 		t.Skip(err)
 	}
 	const late, jitter = 60 * time.Millisecond, 10 * time.Millisecond
-	// quickest of some answers that n3 gets from n2; zero for none.
+	// quickest returns the fastest of several round trips from n3 to n2, or zero if all fail.
 	quickest := func() (best time.Duration) {
 		s, err := c.load()
 		if err != nil {

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// The daemon's data is on a disk of its own, which can be full and slow, outlives a crash
-// and goes with a wipe.
+// The daemon's data is on a separate disk, which can be full or slow. It survives a crash, and a
+// wipe erases it.
 func TestDisk(t *testing.T) {
 	c := up(t, 1, func(cfg *Config) { cfg.Disk = MinDisk })
 	must := func(err error) {
@@ -40,7 +40,7 @@ func TestDisk(t *testing.T) {
 		}
 	}
 	const enough = 700 * time.Millisecond // the kernel lets the first writes pass
-	// ten takes the time of ten writes as the daemon's.
+	// ten measures ten writes from the daemon's cgroup.
 	ten := func() time.Duration {
 		began := time.Now()
 		mustOn(t, c, "n1", "set -- dd if=/dev/zero of=/var/lib/moot/more bs=4k count=10 oflag=dsync\n"+joinLeaf)
@@ -74,7 +74,7 @@ func TestDisk(t *testing.T) {
 	}
 }
 
-// loops lists the files below the cluster's directory that loop devices have.
+// loops lists the files in the cluster's directory that back loop devices.
 func loops(t *testing.T, c *Cluster) (files []string) {
 	t.Helper()
 	devices, err := filepath.Glob("/sys/block/loop*/loop/backing_file")

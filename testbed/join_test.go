@@ -14,8 +14,8 @@ func joining(cfg *Config) {
 	cfg.TokenCommand = []string{cfg.Daemon[0], "stand-in-token"}
 }
 
-// The first node founds the cluster, the others join it once; a member that
-// starts again is not told to join.
+// The first node creates the cluster and the others join it once. A restarted member is not told to
+// join.
 func TestJoin(t *testing.T) {
 	c := up(t, 3, joining)
 	for _, n := range []string{"n1", "n2", "n3"} {
@@ -36,7 +36,7 @@ func TestJoin(t *testing.T) {
 	if err := c.Up(t.Context(), 3); err != nil {
 		t.Fatal(err)
 	}
-	// An empty disk makes a new machine, which joins; the founder as well.
+	// A wiped node joins as a new machine, even if it created the cluster.
 	for _, n := range []string{"n1", "n2"} {
 		mustOn(t, c, n, "touch /var/old")
 		if err := c.Wipe(t.Context(), n); err != nil {
@@ -50,7 +50,7 @@ func TestJoin(t *testing.T) {
 			t.Errorf("%s is of the cluster %q after it was wiped", n, got)
 		}
 	}
-	// One that never got in, and nobody to let it in.
+	// A node that never joined, with no member available to admit it.
 	s, err := c.load()
 	if err != nil {
 		t.Fatal(err)
@@ -67,8 +67,7 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// A node that cannot join fails up with its own last words, and the others
-// do not wait for it.
+// If a node cannot join, Up fails with the end of its log, and the others do not wait for it.
 func TestUpOfAFailingJoiner(t *testing.T) {
 	c := newCluster(t, func(cfg *Config) {
 		joining(cfg)
@@ -83,7 +82,7 @@ func TestUpOfAFailingJoiner(t *testing.T) {
 	}
 }
 
-// heard waits until a node has written down a word, and reports all of them.
+// heard waits until a node has recorded a word, and returns all recorded words.
 func heard(t *testing.T, c *Cluster, node, word string) []string {
 	t.Helper()
 	var words []string
@@ -114,8 +113,8 @@ func say(t *testing.T, c *Cluster, from, to, word string) {
 	}
 }
 
-// Cut one way, n2 does not hear n1, and n1 hears n2; the cut outlives neither
-// heal nor is it wider than asked.
+// In a one-way partition, n2 receives nothing from n1, but n1 receives from n2. The partition
+// affects nothing else and ends with Heal.
 func TestCutOneWayAndUnplug(t *testing.T) {
 	c := up(t, 3, nil)
 	t.Run("one way", func(t *testing.T) { testOneWay(t, c) })
@@ -134,7 +133,7 @@ func testOneWay(t *testing.T, c *Cluster) {
 	if !reaches(t, c, "n1", "n3") || reaches(t, c, "n1", "n2") {
 		t.Error("the cut is not what was asked for")
 	}
-	// After this datagram, by the bridge's order, the lost one would be there.
+	// The bridge preserves order, so the lost datagram would have arrived before this one.
 	say(t, c, "", n2, "last")
 	if words := heard(t, c, "n2", "last"); slices.Contains(words, "lost") {
 		t.Errorf("n2 heard %v", words)
@@ -146,7 +145,7 @@ func testOneWay(t *testing.T, c *Cluster) {
 	heard(t, c, "n2", "healed")
 }
 
-// An open connection is cut as well, and goes on after heal.
+// A partition also interrupts open connections, which continue after Heal.
 func testOpenConnection(t *testing.T, c *Cluster) {
 	conn, err := c.Dial(t.Context(), "n1", "tcp", "10.77.0.12:7000")
 	if err != nil {
@@ -159,7 +158,7 @@ func testOpenConnection(t *testing.T, c *Cluster) {
 	if _, err := io.WriteString(conn, "GET / HTTP/1.0\r\n\r\n"); err != nil {
 		t.Fatal(err)
 	}
-	// An answer would be there before that of another node to a later question.
+	// A response would have arrived before another node's response to a later request.
 	if !reaches(t, c, "n3", "n2") {
 		t.Fatal("n3 does not reach n2")
 	}

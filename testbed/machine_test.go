@@ -9,9 +9,8 @@ import (
 	"testing"
 )
 
-// A machine reaches nodes and is seen under its address, has processes of its
-// own, and ends with the cluster, what it runs as well. Its network's name is
-// returned.
+// A machine reaches nodes from its own address and has a separate pid namespace. It and its
+// processes end with the cluster. testMachine returns the name of its network namespace.
 func testMachine(t *testing.T, c *Cluster) string {
 	m, err := c.Machine(t.Context(), "outside")
 	if err != nil {

@@ -35,10 +35,8 @@ func TestMain(m *testing.M) {
 
 const standInToken = "/var/lib/moot/token"
 
-// standIn does what a daemon does as far as testbed can tell: it takes
-// flags, keeps data, has a child that outlives it, serves HTTP, writes down
-// what it hears over UDP, founds a cluster or joins one by its token, and says
-// when it is ready.
+// standIn is a fake daemon. It takes flags, stores data, has a child that outlives it, serves HTTP,
+// records UDP datagrams, creates a cluster or joins one with a token, and reports readiness.
 func standIn(args []string) error {
 	flags := map[string]string{}
 	for i := 0; i+1 < len(args); i += 2 {
@@ -120,7 +118,7 @@ func standInJoin(name string) error {
 	return os.WriteFile(standInToken, []byte(token), 0o600)
 }
 
-// hear writes datagrams down until the process ends.
+// hear records datagrams until the process ends.
 func hear(udp net.PacketConn) {
 	buf := make([]byte, 1500)
 	for {
@@ -137,8 +135,8 @@ func hear(udp net.PacketConn) {
 	}
 }
 
-// newCluster is a handle whose nodes run the stand-in. What is in it ends
-// with the test.
+// newCluster returns a handle whose nodes run the fake daemon. The cluster is removed when the test
+// ends.
 func newCluster(t *testing.T, change func(*Config)) *Cluster {
 	t.Helper()
 	if os.Geteuid() != 0 {

@@ -15,7 +15,7 @@ import (
 	"github.com/mootkube/moot/testbed/leak"
 )
 
-// buildWeb makes the image of the web app from source.
+// buildWeb builds the web app's image from source.
 func buildWeb(t *testing.T, name string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -31,8 +31,7 @@ func buildWeb(t *testing.T, name string) string {
 	return file
 }
 
-// A registry takes a push and is reached from a node by its name, with its
-// CA and password alone.
+// A registry accepts a push. A node reaches it by name, but only with its CA and password.
 func TestRegistry(t *testing.T) {
 	before, err := leak.Take()
 	if err != nil {

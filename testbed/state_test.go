@@ -62,7 +62,7 @@ func TestStateRoundTrip(t *testing.T) {
 	}
 }
 
-// A pid that another process has by now is not the process that was meant.
+// A reused pid is not mistaken for the original process.
 func TestProcessIdentity(t *testing.T) {
 	p, err := identify(os.Getpid())
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// Of two clusters on one machine the last to go puts the settings back to
-// what they were before the first, whatever the second has seen.
+// With two clusters on one host, the last one to be removed restores the settings from before the
+// first, whatever the second one saw.
 func TestSysctlsOfTwoClusters(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
@@ -46,7 +46,7 @@ func TestSysctlsOfTwoClusters(t *testing.T) {
 	if got := read(); got != changed {
 		t.Errorf("with one cluster left %s is %s, want %s", key, got, changed)
 	}
-	killed := filepath.Join(sysctlDir, "."+sysctlFile+"-123") // of a process that was, while it wrote
+	killed := filepath.Join(sysctlDir, "."+sysctlFile+"-123") // left by a process that was killed while writing
 	if err := os.WriteFile(killed, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -22,36 +22,36 @@ import (
 	"time"
 )
 
-// Answer is what a server tells of itself and of who asks.
+// Answer is a server's response. It identifies the server and the client.
 type Answer struct {
 	Pod    string `json:"pod"`
 	Node   string `json:"node"`
-	Client string `json:"client"` // the asker's address and port, as the server sees it
-	At     string `json:"at"`     // where the server was reached; of UDP only the port is told
+	Client string `json:"client"` // the client's address and port, as the server sees them
+	At     string `json:"at"`     // the server's local address; only the port for UDP
 }
 
-// Config says whom to ask, and how.
+// Config describes the target and the requests.
 type Config struct {
 	// Address is host and port.
 	Address string
-	// UDP asks with a datagram instead of over HTTP.
+	// UDP sends datagrams instead of HTTP requests.
 	UDP bool
 	// Every is the time between the starts of two tries.
 	Every time.Duration
 	// Timeout bounds a try.
 	Timeout time.Duration
-	// Slow is when a try that succeeds counts as troubled.
+	// Slow is the duration from which a successful try counts as slow.
 	Slow time.Duration
-	// Flight bounds how many tries go on at once; at the bound none is begun.
+	// Flight limits the number of concurrent tries. At the limit, new tries are skipped.
 	Flight int
-	// Tries ends it after so many. 0: no end.
+	// Tries is the total number of tries. 0 means no limit.
 	Tries int
-	// From is the port to ask from over HTTP, for one try at a time. 0: any.
+	// From is the source port for HTTP, with one try at a time. 0 means any.
 	From int
 }
 
-// DefaultConfig asks a hundred times a second. A lost segment, which is sent
-// again after a second, shows as a slow try.
+// DefaultConfig sends a hundred requests a second. A lost segment is retransmitted after a second,
+// and shows as a slow try.
 func DefaultConfig(address string) Config {
 	return Config{
 		Address: address, Every: 10 * time.Millisecond, Timeout: 3 * time.Second,
@@ -59,7 +59,7 @@ func DefaultConfig(address string) Config {
 	}
 }
 
-// Validate reports the first thing wrong with c.
+// Validate returns the first error in c.
 func (c Config) Validate() error {
 	if _, _, err := net.SplitHostPort(c.Address); err != nil {
 		return fmt.Errorf("caller: %w", err)
@@ -73,7 +73,7 @@ func (c Config) Validate() error {
 	return nil
 }
 
-// Caller asks over a fresh connection each time.
+// Caller sends each request over a new connection.
 type Caller struct {
 	cfg    Config
 	tally  *tally
@@ -94,7 +94,7 @@ func New(cfg Config) (*Caller, error) {
 	}}, nil
 }
 
-// again lets a port be used though a connection from it has ended just now.
+// again allows reuse of a port whose last connection has just ended.
 func again(_, _ string, raw syscall.RawConn) error {
 	var err error
 	if ctlErr := raw.Control(func(fd uintptr) {
@@ -105,8 +105,8 @@ func again(_, _ string, raw syscall.RawConn) error {
 	return err
 }
 
-// Run asks until ctx ends or all tries are made, and returns when each has come
-// to an end. One that ctx has ended is forgotten.
+// Run sends requests until ctx ends or all tries are made, and waits for them to finish. Tries that
+// ctx cancels are not counted.
 func (c *Caller) Run(ctx context.Context) error {
 	var flying sync.WaitGroup
 	defer flying.Wait()
@@ -197,9 +197,8 @@ func readAnswer(resp *http.Response) (a Answer, err error) {
 	return a, json.Unmarshal(b, &a)
 }
 
-// Peek reports on the window so far.
+// Peek reports on the current measurement window.
 func (c *Caller) Peek() Report { return c.tally.report(time.Now(), false) }
 
-// Take reports on the window and begins the next. Tries that go on are part of
-// that.
+// Take reports on the current window and starts the next. Tries in flight move to the next window.
 func (c *Caller) Take() Report { return c.tally.report(time.Now(), true) }

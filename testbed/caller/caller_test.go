@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// script makes tries of text: each letter is one begun 10 ms after the last. A
-// dot succeeds in 1 ms, an s in 950 ms, an x fails after 500 ms, a w goes on.
+// script builds tries from text, one per character and 10 ms apart. A dot succeeds in 1 ms, an s
+// succeeds in 950 ms, an x fails after 500 ms, and a w is still in flight.
 func script(text string) (tries []*try, since, now time.Time) {
 	since = time.Unix(1000, 0)
 	for i, c := range text {
@@ -46,7 +46,7 @@ func TestSummarize(t *testing.T) {
 		{".xxx.", 31, 31, 3, 0, 0},
 		// Others succeed between them: a spell, but no gap.
 		{".x.x.x.", 11, 51, 3, 0, 0},
-		// A slow one is trouble until one begun later succeeds.
+		// A slow try counts as trouble until a later try succeeds.
 		{".s.", 11, 11, 0, 1, 0},
 		{".s", 950, 59990, 0, 1, 0},
 		{"s", 950, 60000, 0, 1, 0},
@@ -72,7 +72,7 @@ func TestSummarize(t *testing.T) {
 	}
 }
 
-// What hangs does not stop the clock, and goes into the next window.
+// A hanging try does not delay later ones, and moves to the next window.
 func TestCallerGoesOn(t *testing.T) {
 	hang := make(chan struct{})
 	var first sync.Once
@@ -140,7 +140,7 @@ func TestCallerOverUDP(t *testing.T) {
 	}
 }
 
-// A connection that breaks is told, and made anew.
+// A broken connection is reported and reopened.
 func TestHolder(t *testing.T) {
 	var made atomic.Int32
 	srv := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

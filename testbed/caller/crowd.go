@@ -10,24 +10,23 @@ import (
 )
 
 const (
-	perSecond     = 100                    // requests of a crowd
-	nextAddress   = 250 * time.Millisecond // how long one waits for a connection before it tries another address
-	crowdPatience = time.Second            // when a request has failed
+	perSecond     = 100                    // total requests of a Crowd
+	nextAddress   = 250 * time.Millisecond // connect timeout before trying the next address
+	crowdPatience = time.Second            // request timeout
 )
 
-// Crowd are clients of one service that has several addresses: each goes on with the one
-// that answered last, and tries the next when that does not, as a browser does with a name
-// that has several addresses.
+// Crowd is a set of clients of one service with several addresses. Like a browser, each client
+// keeps using the address that last responded, and tries the next when that fails.
 type Crowd struct {
 	// Addresses are hosts and ports, at least one.
 	Addresses []string
-	// Dial connects from where the clients are.
+	// Dial connects from the clients' network.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	// Note is told of each request when it is over, by several goroutines.
+	// Note is called after each request, from several goroutines.
 	Note func(began time.Time, answer Answer, err error)
 }
 
-// Run has all ask until ctx ends, a hundred times a second together.
+// Run runs all clients until ctx ends, at a total of a hundred requests a second.
 func (c *Crowd) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -37,7 +36,7 @@ func (c *Crowd) Run(ctx context.Context) {
 	}
 }
 
-// ask is one client, whose favourite is the address that it asks first.
+// ask runs one client. It tries the address with the index favourite first.
 func (c *Crowd) ask(ctx context.Context, favourite int, every time.Duration) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
@@ -58,7 +57,8 @@ func (c *Crowd) ask(ctx context.Context, favourite int, every time.Duration) {
 	}
 }
 
-// request asks over a new connection, to the favourite or whoever is the next one then.
+// request sends a request over a new connection, to the favourite address or, if that fails, the
+// next.
 func (c *Crowd) request(ctx context.Context, favourite *int) (a Answer, err error) {
 	conn, err := c.connect(ctx, favourite)
 	if err != nil {

@@ -11,16 +11,15 @@ import (
 	"time"
 )
 
-// Holder keeps connections open and asks over each of them in turn. One that
-// breaks is a failure, and is made anew.
+// Holder keeps connections open and sends requests over each in turn. A broken connection counts as
+// a failure and is reopened.
 type Holder struct {
 	cfg     Config
 	tallies []*tally     // one for each connection
-	age     atomic.Int64 // connections of another age are made anew
+	age     atomic.Int64 // connections of an older age are reopened
 }
 
-// NewHolder returns a holder of so many connections; it starts nothing. Of the
-// configuration the bound of tries in flight has no meaning here.
+// NewHolder returns a Holder with conns connections; it starts nothing. It ignores [Config.Flight].
 func NewHolder(cfg Config, conns int) (*Holder, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -35,7 +34,7 @@ func NewHolder(cfg Config, conns int) (*Holder, error) {
 	return h, nil
 }
 
-// Run holds the connections until ctx ends. What that breaks off is forgotten.
+// Run keeps the connections open until ctx ends. Requests that ctx cancels are not counted.
 func (h *Holder) Run(ctx context.Context) error {
 	var all sync.WaitGroup
 	for _, t := range h.tallies {
@@ -107,7 +106,7 @@ func exchange(ctx context.Context, conn net.Conn, in *bufio.Reader, cfg Config) 
 	return readAnswer(resp)
 }
 
-// Renew makes all connections anew, each before what is asked next over it.
+// Renew reopens each connection before its next request.
 func (h *Holder) Renew() { h.age.Add(1) }
 
 // Peek reports on the window so far, over all connections.

@@ -11,40 +11,40 @@ import (
 	"time"
 )
 
-// Bounds of what a report lists.
+// Limits on the size of a report.
 const (
-	maxTries  = 1 << 20 // of a window; what comes after is missed
+	maxTries  = 1 << 20 // per window; further tries count as missed
 	maxKinds  = 16      // of errors, and of clients; others are "other"
 	maxFailed = 8
 	maxText   = 200
 )
 
-// apart is how long there has to be no trouble for a spell to be over.
+// apart is the time without trouble that ends a spell.
 const apart = time.Second
 
-// Report is what came of the tries of a window. Times are in nanoseconds.
+// Report summarizes the tries of one measurement window. Times are in nanoseconds.
 type Report struct {
 	Target   string        `json:"target"`
 	Window   time.Duration `json:"window"`
-	Tries    int           `json:"tries"` // that came to an end
+	Tries    int           `json:"tries"` // finished tries
 	Failures int           `json:"failures"`
-	Slow     int           `json:"slow"`   // successes among them that took long
-	Open     int           `json:"open"`   // tries that go on
-	Missed   int           `json:"missed"` // not begun, for too many went on
-	// Gap is the longest time without a success that was begun: from the start
-	// of any try to the first success among it and those begun later.
+	Slow     int           `json:"slow"`   // successful but slow tries
+	Open     int           `json:"open"`   // tries in flight
+	Missed   int           `json:"missed"` // skipped because too many were in flight
+	// Gap is the longest outage: the time from the start of any try to the first success of that
+	// try or a later one.
 	Gap time.Duration `json:"gap"`
-	// Spell is the longest time in which some tries failed or were slow, others
-	// perhaps not: from the start of the first of them to the first success that
-	// was begun after the last. A second without any ends a spell.
+	// Spell is the longest period in which at least some tries failed or were slow. It runs from
+	// the start of the first such try to the first success that started after the last. A second
+	// without trouble ends a spell.
 	Spell time.Duration `json:"spell"`
-	// Calm is how long ago the last such try was begun, or else the window.
+	// Calm is the time since the last failed or slow try started, or else since the window started.
 	Calm    time.Duration   `json:"calm"`
 	Longest time.Duration   `json:"longest"` // of the successes
 	Hung    time.Duration   `json:"hung"`    // the longest of the failures
-	Stall   time.Duration   `json:"stall"`   // the longest time in which no try was begun: the asker itself stood still
-	Failed  []time.Duration `json:"failed"`  // when the first few that failed were begun, in the window
-	Pods    map[string]int  `json:"pods"`    // answers by who gave them
+	Stall   time.Duration   `json:"stall"`   // longest time without a new try: the client itself stalled
+	Failed  []time.Duration `json:"failed"`  // start times of the first few failures, relative to the window
+	Pods    map[string]int  `json:"pods"`    // responses by pod
 	Nodes   map[string]int  `json:"nodes"`
 	Clients map[string]int  `json:"clients"` // answers by the address the server saw
 	Ports   map[string]int  `json:"ports"`   // answers by the server's port
@@ -54,7 +54,7 @@ type Report struct {
 // Troubled is how many tries failed or were slow.
 func (r Report) Troubled() int { return r.Failures + r.Slow }
 
-// add joins another report on the same window.
+// add merges another report for the same window.
 func (r *Report) add(o Report) {
 	r.Tries, r.Failures, r.Slow, r.Open, r.Missed = r.Tries+o.Tries, r.Failures+o.Failures, r.Slow+o.Slow, r.Open+o.Open, r.Missed+o.Missed
 	r.Gap, r.Spell, r.Longest, r.Calm = max(r.Gap, o.Gap), max(r.Spell, o.Spell), max(r.Longest, o.Longest), min(r.Calm, o.Calm)
@@ -71,7 +71,7 @@ func (r *Report) add(o Report) {
 	}
 }
 
-// try is one, or with ended zero one that goes on.
+// try is one request. It is in flight while ended is zero.
 type try struct {
 	began, ended time.Time
 	answer       Answer
@@ -87,7 +87,7 @@ type tally struct {
 
 	mu     sync.Mutex
 	since  time.Time
-	tries  []*try // in the order in which they were begun
+	tries  []*try // in order of their start
 	missed int
 }
 
@@ -140,8 +140,8 @@ func (t *tally) report(now time.Time, next bool) Report {
 	return r
 }
 
-// summarize looks at the tries of a window, in the order in which they were
-// begun. One that goes on counts for nothing but that, and against the calm.
+// summarize builds a report from a window's tries, in order of their start. A try in flight affects
+// only Open and Calm.
 func summarize(tries []*try, since, now time.Time, slow time.Duration) Report {
 	r := Report{
 		Window: now.Sub(since), Calm: now.Sub(since), Failed: []time.Duration{},
@@ -233,7 +233,7 @@ func spell(tries []*try, now time.Time, slow time.Duration) time.Duration {
 	return longest
 }
 
-// kind names an error without the addresses in it, so that equal ones are.
+// kind describes an error without its addresses, so that equal errors can be grouped.
 func kind(err error) string {
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return errno.Error()

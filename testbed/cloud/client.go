@@ -18,7 +18,7 @@ var ErrNotFound = errors.New("not found in the cloud")
 // maxAnswer bounds what a [Client] reads, in bytes.
 const maxAnswer = 16 << 20
 
-// Client asks a cloud. It does not try again: its callers do.
+// Client calls a cloud's API. It does not retry; its callers do.
 type Client struct {
 	base string
 	http *http.Client
@@ -45,12 +45,12 @@ func (c *Client) Machine(ctx context.Context, id string) (m Machine, err error) 
 	return m, c.do(ctx, http.MethodGet, "/machines/"+url.PathEscape(id), nil, &m)
 }
 
-// Machines lists the machines of a name, or all if it is empty.
+// Machines lists the machines with a name, or all if name is empty.
 func (c *Client) Machines(ctx context.Context, name string) (list []Machine, err error) {
 	return list, c.do(ctx, http.MethodGet, "/machines?name="+url.QueryEscape(name), nil, &list)
 }
 
-// PutMachine makes a machine, or changes it.
+// PutMachine creates or updates a machine.
 func (c *Client) PutMachine(ctx context.Context, m Machine) error {
 	return c.do(ctx, http.MethodPut, "/machines/"+url.PathEscape(m.ID), m, nil)
 }
@@ -70,7 +70,7 @@ func (c *Client) LoadBalancers(ctx context.Context) (list []LoadBalancer, err er
 	return list, c.do(ctx, http.MethodGet, "/load-balancers", nil, &list)
 }
 
-// PutLoadBalancer makes a load balancer, or changes it, and returns it with its address.
+// PutLoadBalancer creates or updates a load balancer, and returns it with its address.
 func (c *Client) PutLoadBalancer(ctx context.Context, b LoadBalancer) (out LoadBalancer, err error) {
 	return out, c.do(ctx, http.MethodPut, "/load-balancers/"+url.PathEscape(b.Name), b, &out)
 }
@@ -85,7 +85,7 @@ func (c *Client) Routes(ctx context.Context, cluster string) (list []Route, err 
 	return list, c.do(ctx, http.MethodGet, "/routes?cluster="+url.QueryEscape(cluster), nil, &list)
 }
 
-// PutRoute makes a route, or changes it.
+// PutRoute creates or updates a route.
 func (c *Client) PutRoute(ctx context.Context, r Route) error {
 	return c.do(ctx, http.MethodPut, "/routes/"+url.PathEscape(r.Name), r, nil)
 }
@@ -117,7 +117,7 @@ func (c *Client) do(ctx context.Context, method, path string, in, out any) error
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	var refused refusal
 	if resp.StatusCode/100 != 2 {
-		_ = json.Unmarshal(text, &refused) // a proxy answers in words of its own
+		_ = json.Unmarshal(text, &refused) // a proxy may respond in another format
 	}
 	switch {
 	case err != nil:

@@ -32,7 +32,7 @@ var LeaderManifest string
 // ManagerImage is an image of the program in the folder controller-manager.
 const ManagerImage = "moot.example/cloud-controller-manager:v1"
 
-// Power says whether a machine is on.
+// Power is the power state of a machine.
 type Power string
 
 // The states of a machine.
@@ -44,7 +44,7 @@ const (
 // Machine is a virtual machine.
 type Machine struct {
 	ID       string       `json:"id"`
-	Name     string       `json:"name"` // also of the Kubernetes Node that it is
+	Name     string       `json:"name"` // also the name of its Kubernetes Node
 	Type     string       `json:"type"`
 	Zone     string       `json:"zone"`
 	Region   string       `json:"region"`
@@ -65,14 +65,14 @@ func (m *Machine) valid() error {
 	return nil
 }
 
-// Port is what a load balancer forwards: to NodePort at each machine.
+// Port is a port that a load balancer forwards to NodePort on each machine.
 type Port struct {
 	Protocol string `json:"protocol"`
 	Port     int32  `json:"port"`
 	NodePort int32  `json:"nodePort"`
 }
 
-// LoadBalancer leads clients of one address to machines.
+// LoadBalancer forwards connections from one address to machines.
 type LoadBalancer struct {
 	Name     string         `json:"name"`
 	Address  netip.Addr     `json:"address"` // the cloud chooses it
@@ -93,10 +93,10 @@ func (b *LoadBalancer) valid() error {
 	return nil
 }
 
-// Route leads packets for a network to a machine.
+// Route routes packets for a network to a machine.
 type Route struct {
 	Name        string       `json:"name"`
-	Cluster     string       `json:"cluster"` // whose route it is
+	Cluster     string       `json:"cluster"` // the cluster that owns the route
 	Destination netip.Prefix `json:"destination"`
 	Machine     string       `json:"machine"` // by ID; it may be gone
 }

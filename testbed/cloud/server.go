@@ -12,7 +12,7 @@ import (
 	"sync"
 )
 
-// Limits of what a [Server] takes.
+// Limits of a [Server].
 const (
 	maxRequest = 1 << 20 // bytes
 	maxObjects = 10_000  // of each kind
@@ -29,8 +29,7 @@ type Server struct {
 	routes    map[string]Route
 }
 
-// NewServer returns a cloud with nothing in it, which gives addresses of a network to its
-// load balancers.
+// NewServer returns an empty cloud that assigns load balancer addresses from a prefix.
 func NewServer(addresses netip.Prefix) *Server {
 	s := &Server{
 		mux: http.NewServeMux(), addresses: addresses.Masked(),
@@ -65,8 +64,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.mux.Serve
 // errFull means that there is no room, or no address, for another object.
 var errFull = errors.New("the cloud is full")
 
-// place gives a load balancer the address that it has, or a free one. The caller holds the
-// lock.
+// place keeps a load balancer's address or assigns a free one. The caller holds the lock.
 func (s *Server) place(name string, b *LoadBalancer) error {
 	b.Name = name
 	if err := b.valid(); err != nil {
@@ -89,8 +87,8 @@ func (s *Server) place(name string, b *LoadBalancer) error {
 	return fmt.Errorf("%w: no address of %s is free", errFull, s.addresses)
 }
 
-// serve answers requests for single objects. complete, which is called with the lock held,
-// fills in and checks one that is to be kept under a name.
+// serve handles requests for single objects. It calls complete with the lock held, to fill in and
+// validate an object before it is stored.
 func serve[T any](s *Server, path string, kept map[string]T, complete func(name string, object *T) error) {
 	s.mux.HandleFunc("GET "+path, func(w http.ResponseWriter, r *http.Request) {
 		s.mu.Lock()
@@ -143,7 +141,7 @@ func serve[T any](s *Server, path string, kept map[string]T, complete func(name 
 	})
 }
 
-// listed returns the objects that are wanted, in the order of their names.
+// listed returns the matching objects, sorted by name.
 func listed[T any](s *Server, kept map[string]T, want func(T) bool) []T {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -161,11 +159,11 @@ func answer(w http.ResponseWriter, object any) {
 	_ = json.NewEncoder(w).Encode(object) // the client has gone, if it fails
 }
 
-// codeNotFound is the error of an object that is not there. A client must be able to tell it
-// from the 404 of a wrong URL: Nodes are deleted for it.
+// codeNotFound is the error for a missing object. Clients must be able to distinguish it from the
+// 404 of a wrong URL, because it causes Nodes to be deleted.
 const codeNotFound = "no such object"
 
-// refusal is the body of every answer that is an error.
+// refusal is the body of every error response.
 type refusal struct {
 	Error string `json:"error"`
 }

@@ -102,7 +102,7 @@ func run(ctx context.Context, args []string) error {
 	return errors.Join(failed...)
 }
 
-// choose finds systems by their names; without any it is all of them.
+// choose finds systems by name. Without names it returns all systems.
 func choose(names []string) ([]system, error) {
 	if len(names) == 0 {
 		return systems(), nil
@@ -122,7 +122,7 @@ func choose(names []string) ([]system, error) {
 	return chosen, nil
 }
 
-// try has one system live through everything. Its machines are gone afterwards.
+// try runs all events on one system, and then removes its machines.
 func (set settings) try(ctx context.Context, s system) (r result, err error) {
 	bin, err := filepath.Abs(filepath.Join(set.bin, s.programs))
 	if err != nil {
@@ -147,8 +147,8 @@ func (set settings) try(ctx context.Context, s system) (r result, err error) {
 	return r, err
 }
 
-// fill puts into a system's directory what its machines read there, and takes away what
-// machines of an earlier run have left.
+// fill puts the files that a system's machines need into its directory, and removes leftovers from
+// an earlier run.
 func fill(bin string, s system) error {
 	for _, old := range []string{"keys", "token"} {
 		if err := os.RemoveAll(filepath.Join(bin, old)); err != nil {

@@ -8,13 +8,13 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// request is one of the clients'.
+// request is one client request.
 type request struct {
 	began time.Time
 	pod   string // who answered; empty: it failed
 }
 
-// record is all that clients have asked.
+// record holds all client requests.
 type record struct {
 	mu       sync.Mutex
 	requests []request
@@ -30,7 +30,7 @@ func (r *record) note(began time.Time, a caller.Answer, err error) {
 	r.requests = append(r.requests, one)
 }
 
-// since lists the requests that were begun at a time or later, in that order.
+// since lists the requests that started at or after t, in order.
 func (r *record) since(t time.Time) []request {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -39,11 +39,11 @@ func (r *record) since(t time.Time) []request {
 	return out
 }
 
-// trouble is what clients had.
+// trouble summarizes the failures that clients saw.
 type trouble struct {
 	Seconds int           `json:"seconds"` // in which requests failed
-	Failed  float64       `json:"failed"`  // part of the requests of those seconds
-	Until   time.Duration `json:"until"`   // when the last of them was begun
+	Failed  float64       `json:"failed"`  // fraction of the requests in those seconds
+	Until   time.Duration `json:"until"`   // when the last failed request started
 }
 
 // troubles counts by whole seconds after t.
@@ -65,7 +65,7 @@ func troubles(requests []request, t time.Time) (out trouble) {
 	return out
 }
 
-// complete is when so many different replicas had answered requests that were begun after t.
+// complete returns when that many distinct replicas had answered requests that started after t.
 func complete(requests []request, t time.Time, replicas int) (at time.Time, ok bool) {
 	seen := map[string]bool{}
 	for _, q := range requests {

@@ -7,26 +7,26 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// system is one of those that are compared. What is done to it are shell commands on its
-// machines, which find the files of its directory in shared.
+// system is one of the compared systems. It is controlled by shell commands on its machines, which
+// find the files of its directory in shared.
 type system struct {
 	name, title string
-	programs    string // directory of its programs
-	// rival has the machines run something else than Moot.
+	programs    string // directory of its binaries
+	// rival configures the machines to run another system instead of Moot.
 	rival func(*testbed.Config)
 	// pods is added to the specification of the web service's pods.
 	pods string
 	// prepare runs on each machine, one after the other, when its daemon is ready.
 	prepare string
-	// deploy runs on the first machine then. It starts the web service, and one named spare
-	// without any replica.
+	// deploy then runs on the first machine. It starts the web service, and a service named spare
+	// with no replicas.
 	deploy string
-	// leader prints the name of the machine that leads.
+	// leader prints the name of the leader's machine.
 	leader string
-	// unite runs on all machines before LEADER fails, and has other parts that have a leader
-	// choose that one, too. Empty: there are none.
+	// unite runs on all machines before LEADER fails. It moves the leadership of all other
+	// components to that machine. It is empty if there are none.
 	unite string
-	// scale gives spare so many replicas.
+	// scale sets the replicas of spare.
 	scale string
 	// whole succeeds on a machine that sees all machines ready.
 	whole string
@@ -36,7 +36,7 @@ type system struct {
 
 const (
 	shared = "/run/testbed/bin/"
-	// Of the machine itself: which member accepts a change is what is asked.
+	// Use the machine's own API server, because we measure which member accepts a change.
 	kubectl    = "kubectl --server=https://127.0.0.1:6443 --request-timeout=5s "
 	deployPods = kubectl + "apply -f " + shared + "web.yaml && " + kubectl + "create deployment spare --replicas=0 --image=" + testbed.DemoImage
 	scalePods  = kubectl + "scale deployment/spare --replicas="
@@ -44,7 +44,7 @@ const (
 	loadWeb    = "moot image import " + shared + "web.tar"
 )
 
-// impatient pods leave a node as soon as it is held for lost, and not 300 s later.
+// impatient pods are evicted as soon as their node is considered lost, not 300 s later.
 const impatient = `      tolerations:
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 0}
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 0}
@@ -56,7 +56,7 @@ func systems() []system {
 		name: "kubernetes", title: "Kubernetes", programs: "kubernetes", rival: upstream,
 		prepare: "until " + kubectl + "wait --for=condition=Ready node/$(hostname); do sleep 1; done\nmoot image import " + shared + "pause.tar && " + loadWeb,
 		deploy:  deployPods,
-		// Whose controllers work.
+		// The machine with the active controller manager.
 		leader:  kubectl + "get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity} | cut -d_ -f1",
 		unite:   moveEtcd,
 		scale:   scalePods,
@@ -83,7 +83,7 @@ func systems() []system {
 	}}
 }
 
-// upstream is Kubernetes as separate processes, which the program of docs/bench starts.
+// upstream runs Kubernetes as separate processes, started by the binary from docs/bench.
 func upstream(cfg *testbed.Config) {
 	var members []string
 	for i, addr := 0, cfg.Subnet.Addr().As4(); i < machines; i++ {
@@ -93,15 +93,15 @@ func upstream(cfg *testbed.Config) {
 	cfg.Standalone, cfg.CheckNode = true, nil
 }
 
-// docker needs no program beside it: dockerd tells the service manager itself when it is
-// ready. The flags that the testbed adds are the shell's. Images are not looked for in
-// registries, which nobody there can reach.
+// docker needs no wrapper, because dockerd reports its own readiness to the service manager. The
+// shell absorbs the flags that the testbed adds. Images are not looked up in registries, which are
+// unreachable.
 func docker(cfg *testbed.Config) {
 	cfg.Daemon = []string{"/bin/sh", "-c", "DOCKER_SERVICE_PREFER_OFFLINE_IMAGE=1 exec dockerd", "dockerd"}
 	cfg.Standalone, cfg.CheckNode = true, nil
 }
 
-// Members of etcd that do not lead refuse, which is no matter.
+// The etcd followers refuse this request, which is harmless.
 const moveEtcd = `etcd=http://127.0.0.1:2379/v3
 id=$(curl -s -d '{}' $etcd/cluster/member/list | sed 's/.*"ID":"\([0-9]*\)", *"name":"LEADER".*/\1/')
 curl -s -d "{\"targetID\":\"$id\"}" $etcd/maintenance/transfer-leadership`
@@ -114,9 +114,9 @@ else
 	docker swarm init --advertise-addr eth0 && docker swarm join-token -q manager >` + shared + `token
 fi`
 
-// The routing mesh needs IPVS in the kernel. Without it, and as Docker's documentation has it
-// for those who bring their own load balancer, the service has DNS round robin, and a proxy
-// on each machine, which is the entrance, serves a port of that machine.
+// The routing mesh needs IPVS in the kernel. Without it, we follow Docker's documentation for
+// external load balancers: the service uses DNS round robin, and a proxy on each machine serves a
+// host port.
 const deploySwarm = `docker network create --driver overlay web &&
 docker service create --detach --no-resolve-image --name web --network web --endpoint-mode dnsrr --replicas 6 ` + testbed.DemoImage + ` &&
 docker service create --detach --no-resolve-image --name entrance --network web --endpoint-mode dnsrr --mode global \

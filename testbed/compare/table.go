@@ -47,7 +47,8 @@ func table(results map[string]result) string {
 	return b.String()
 }
 
-// failing tells of how many seconds, and how much of what was asked in them.
+// failing formats the number of seconds with failures, and the share of requests that failed in
+// them.
 func failing(o outcome) string {
 	if o.Trouble.Seconds == 0 {
 		return "0 s"
@@ -55,7 +56,7 @@ func failing(o outcome) string {
 	return fmt.Sprintf("%d s, %.0f%%", o.Trouble.Seconds, 100*o.Trouble.Failed)
 }
 
-// after tells when something happened, if it did.
+// after formats when something happened, if it did.
 func after(took, watched time.Duration) string {
 	if took == 0 {
 		return fmt.Sprintf("not in %d s", int(watched.Seconds()))

@@ -17,24 +17,24 @@ import (
 const (
 	machines = 3
 	replicas = 6
-	// calm is how long no request may fail for all to be well.
+	// calm is the time without a failed request that counts as recovered.
 	calm = 5 * time.Second
-	// patience bounds what is done before the first fault.
+	// patience bounds the setup before the first fault.
 	patience = 3 * time.Minute
 )
 
-// outcome is what came of a fault, or of its end. Times are since then; 0: not while it was
-// watched.
+// outcome is the result of a fault or its repair. Times are measured from that event; 0 means that
+// it did not happen in time.
 type outcome struct {
 	Trouble  trouble       `json:"trouble"`
 	Complete time.Duration `json:"complete"`
 	Accepted time.Duration `json:"accepted"`
-	Refusal  string        `json:"refusal,omitempty"` // what a change was answered last that was not accepted
+	Refusal  string        `json:"refusal,omitempty"` // the last error for a change that was never accepted
 	Whole    time.Duration `json:"whole,omitempty"`   // until each machine sees all of them ready
 	Watched  time.Duration `json:"watched"`
 }
 
-// result is a system's.
+// result holds the results of one system.
 type result struct {
 	Version  string    `json:"version"`
 	Date     time.Time `json:"date"`
@@ -44,13 +44,13 @@ type result struct {
 // event is something that happens to the machines.
 type event struct {
 	text     string // for the table
-	complete string // the same of what a complete service means then
-	crash    bool   // the leader's machine; else those that are off are switched on
+	complete string // for the table: what a complete service means after this event
+	crash    bool   // crash the leader's machine; otherwise start the machines that are off
 	limit    time.Duration
 }
 
-// events are the same for all, in this order. Kubernetes has an unreachable node's pods
-// replaced after 350 s, unless told otherwise.
+// events are the same for all systems, in this order. By default, Kubernetes replaces an
+// unreachable node's pods after 350 s.
 func events() []event {
 	const elsewhere = "lost replicas answer elsewhere after"
 	return []event{
@@ -65,8 +65,8 @@ type trial struct {
 	system
 	bed   *scenario.Bed
 	left  []string  // machines that are on
-	began time.Time // of what happens
-	gone  time.Time // when what fails has failed: its replicas may have answered until then
+	began time.Time // start of the event
+	gone  time.Time // when the fault was complete; the failed replicas may have answered until then
 	record
 }
 
@@ -116,7 +116,7 @@ func (t *trial) start(ctx context.Context) error {
 	return err
 }
 
-// see has something happen, and asks those that are left for a change at the same time.
+// see triggers an event and, at the same time, requests a change from the remaining machines.
 func (t *trial) see(ctx context.Context, e event, change int) (o outcome, err error) {
 	act, nodes := t.bed.StartOnly, t.bed.Others(t.left...)
 	if e.crash {
@@ -153,7 +153,7 @@ func (t *trial) see(ctx context.Context, e event, change int) (o outcome, err er
 	return o, errors.Join(err, ctx.Err())
 }
 
-// findLeader returns the name of the machine that leads in all there is to lead.
+// findLeader returns the name of the machine that is the leader of all components.
 func (t *trial) findLeader(ctx context.Context) (string, error) {
 	leader, err := t.shell(ctx, t.left[0], t.leader)
 	if err != nil {
@@ -170,8 +170,8 @@ func (t *trial) findLeader(ctx context.Context) (string, error) {
 	return leader, nil
 }
 
-// change asks one machine after the other until one accepts, and returns how long that took;
-// or, when ctx ends, 0 and why the last one refused.
+// change tries the machines in turn until one accepts a change, and returns how long that took. If
+// ctx ends, it returns 0 and the last error.
 func (t *trial) change(ctx context.Context, n int) (took time.Duration, refusal string) {
 	for {
 		for _, node := range t.left {
@@ -205,8 +205,8 @@ func (t *trial) together(ctx context.Context) time.Duration {
 	return time.Since(t.began)
 }
 
-// watch looks at the clients' requests since t.began until all replicas have answered, none
-// has failed for a while, and changed, unless it is nil, is closed; or for as long as limit.
+// watch follows the clients' requests since t.began, for at most limit. It returns when all
+// replicas have answered, no request has failed for a while, and changed is closed or nil.
 func (t *trial) watch(ctx context.Context, limit time.Duration, changed <-chan struct{}) outcome {
 	for {
 		pause(ctx, time.Second)
@@ -229,8 +229,7 @@ func (t *trial) watch(ctx context.Context, limit time.Duration, changed <-chan s
 	}
 }
 
-// shell runs a script on a machine and returns what it prints; with an error, all of it is
-// in that.
+// shell runs a script on a machine and returns its output. An error includes all output.
 func (t *trial) shell(ctx context.Context, node, script string) (string, error) {
 	var out, errOut bytes.Buffer
 	code, err := t.bed.Exec(ctx, node, testbed.Command{Argv: []string{"sh", "-c", script}, Stdout: &out, Stderr: &errOut})

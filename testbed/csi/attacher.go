@@ -59,7 +59,7 @@ func (a attacher) sync(ctx context.Context) error {
 	return nil
 }
 
-// serve takes an attachment one step further.
+// serve reconciles an attachment by one step.
 func (a attacher) serve(ctx context.Context, va *storagev1.VolumeAttachment) (err error) {
 	volume, uid := *va.Spec.Source.PersistentVolumeName, string(va.UID)
 	switch {

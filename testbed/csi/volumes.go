@@ -51,7 +51,7 @@ func (v volumes) detached(volume, uid string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// attach fails while another node has the volume. It may be repeated.
+// attach fails while another node has the volume. It is idempotent.
 func (v volumes) attach(volume, node, uid string) error {
 	if err := errors.Join(os.MkdirAll(v.path(volume, "data"), 0o755), os.MkdirAll(v.path(volume, "attached"), 0o755)); err != nil {
 		return err
@@ -70,7 +70,7 @@ func (v volumes) attach(volume, node, uid string) error {
 	return os.Symlink(node+"/"+uid, v.path(volume, "attached", strconv.Itoa(last.number+1)))
 }
 
-// detach ends an attachment for good. It may be repeated.
+// detach ends an attachment permanently. It is idempotent.
 func (v volumes) detach(volume, uid string) error {
 	return os.MkdirAll(v.path(volume, "detached", uid), 0o755)
 }

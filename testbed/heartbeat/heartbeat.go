@@ -22,7 +22,7 @@ type Process struct {
 	Volume time.Duration
 }
 
-// Beat says that a process ran at a time.
+// Beat records that a process was running at a time.
 type Beat struct {
 	Process
 	At time.Duration

@@ -9,11 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BPF lists the eBPF programs, maps and links of the whole kernel by id, pinned
-// or not. It is apart from Take because ids tell no owner: it is of use only
-// where nothing else on the machine loads programs in the meantime. The kernel
-// frees an object some time after its last reference went, so that whoever
-// compares has to wait for the difference to vanish. It needs root.
+// BPF lists all eBPF programs, maps and links in the kernel by ID, pinned or not. It is separate
+// from Take because IDs have no owner, so it is useful only if nothing else on the host loads
+// programs meanwhile. The kernel frees an object some time after its last reference is dropped, so
+// callers must wait for a difference to vanish. It needs root.
 func BPF() (Snapshot, error) {
 	s := Snapshot{}
 	for kind, command := range map[string]uintptr{

@@ -12,8 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A map that nobody pinned is found while a descriptor holds it, and is gone
-// after.
+// An unpinned map is found while its descriptor is open, and is gone afterwards.
 func TestBPFFindsAMap(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")

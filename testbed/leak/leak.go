@@ -23,10 +23,10 @@ import (
 	"strings"
 )
 
-// Snapshot is what there is, by kind, each as a set of lines for a human.
+// Snapshot lists the host's resources by kind, each as a set of human-readable lines.
 type Snapshot map[string]map[string]bool
 
-// Take looks at the machine. It needs root.
+// Take takes a snapshot of the host. It needs root.
 func Take() (Snapshot, error) {
 	s := Snapshot{}
 	others, err := living()
@@ -39,7 +39,7 @@ func Take() (Snapshot, error) {
 	} {
 		set := map[string]bool{}
 		if len(others) > 0 && (kind == "sysctl" || kind == "delegation") {
-			continue // they change these as well
+			continue // other clusters change these too
 		}
 		if err := look(func(line string) { set[line] = true }); err != nil {
 			return nil, fmt.Errorf("look for a leaked %s: %w", kind, err)
@@ -50,7 +50,7 @@ func Take() (Snapshot, error) {
 	return s, nil
 }
 
-// clusters are those that testbed has on record for this machine, by id.
+// clusters are the testbed clusters registered on this host, by ID.
 type clusters map[string]string
 
 func living() (clusters, error) {
@@ -74,8 +74,7 @@ func living() (clusters, error) {
 	return record.Clusters, nil
 }
 
-// own reports whether a line names the cgroup or the directory of one of
-// them, or their record.
+// own reports whether a line names the cgroup or directory of one of the clusters, or their record.
 func (c clusters) own(line string) bool {
 	for id, dir := range c {
 		if strings.Contains(line, "moot-testbed-"+id) || strings.Contains(line, dir+"/") ||
@@ -86,13 +85,12 @@ func (c clusters) own(line string) bool {
 	return false
 }
 
-// Since lists what s has and before has not; a sysctl shows up with its new
-// value.
+// Since lists the entries of s that are not in before. A changed sysctl appears with its new value.
 func (s Snapshot) Since(before Snapshot) []string {
 	var out []string
 	for _, kind := range slices.Sorted(maps.Keys(s)) {
 		if before[kind] == nil {
-			continue // not looked at then: another cluster was up
+			continue // not recorded in before, because another cluster was up
 		}
 		for _, line := range slices.Sorted(maps.Keys(s[kind])) {
 			if !before[kind][line] {
@@ -149,7 +147,7 @@ func cgroups(add func(string)) error {
 	return nil
 }
 
-// delegations lists what the machine's root hands down to its cgroups.
+// delegations lists the controllers that the host's root cgroup delegates.
 func delegations(add func(string)) error {
 	for _, root := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified"} {
 		b, err := os.ReadFile(root + "/cgroup.subtree_control")
@@ -162,8 +160,7 @@ func delegations(add func(string)) error {
 	return nil
 }
 
-// mounts lists where something is mounted; network namespaces held by a
-// mount are among them, as nsfs.
+// mounts lists the mount points. Bind-mounted network namespaces appear as nsfs.
 func mounts(add func(string)) error {
 	b, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -239,8 +236,7 @@ func sysctls(add func(string)) error {
 	})
 }
 
-// files looks where kubelet, containerd and testbed would write if they were
-// not kept in their nodes.
+// files checks where kubelet, containerd and testbed would write if they escaped their nodes.
 func files(add func(string)) error {
 	for _, path := range []string{
 		"/etc/moot", "/etc/cni", "/opt/cni", "/var/lib/moot", "/var/lib/kubelet", "/var/lib/cni",

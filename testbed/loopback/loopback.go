@@ -13,12 +13,12 @@ import (
 	"testing"
 )
 
-// The bounds of what is given: above what daemons commonly listen on, below
-// NodePorts (30000) and what Linux chooses from (32768).
+// The port range. It is above common daemon ports, and below NodePorts (30000) and Linux's
+// ephemeral ports (32768).
 const first, last = 12000, 29999
 
-// Addr returns an address and port on 127.0.0.1 that nobody listens on, over TCP or UDP,
-// and that is given to nobody else until the test ends.
+// Addr returns an address on 127.0.0.1 whose port is free for TCP and UDP. The port is reserved
+// until the test ends.
 func Addr(t testing.TB) netip.AddrPort {
 	t.Helper()
 	for number := first; number <= last; number++ {
@@ -38,7 +38,7 @@ func Addr(t testing.TB) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// listens reports whether someone does, on that address or on all.
+// listens reports whether the port is in use, on that address or the wildcard address.
 func listens(addr netip.AddrPort) bool {
 	tcp, err := net.Listen("tcp", fmt.Sprintf(":%d", addr.Port())) //nolint:noctx // returns at once
 	if err != nil {

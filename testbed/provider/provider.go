@@ -23,33 +23,34 @@ import (
 const (
 	// Group is the only group of machines that a [Provider] has.
 	Group = "small"
-	// scheme begins the IDs of machines. The rest is the name, which is the Node's as well.
+	// scheme is the prefix of machine IDs. The rest is the name of the machine and its Node.
 	scheme = "testbed://"
 )
 
-// Config says what a [Provider] has.
+// Config configures a [Provider].
 type Config struct {
 	// Machines are the names of all machines. They are off at first.
 	Machines []string
-	// Start switches a machine on, which then joins the cluster by itself. Wipe takes its
-	// power and its disk. They may be called for several machines at once.
+	// Start powers on a machine, which then joins the cluster by itself. Wipe powers it off and
+	// erases its disk. They may be called for several machines at once.
 	Start, Wipe func(ctx context.Context, machine string) error
-	// Node is what the Node of a machine is like, encoded by its Marshal method.
+	// Node is the template for a machine's Node, encoded by its Marshal method.
 	Node []byte
-	// A machine that has not been needed for Unneeded goes, as does one that is no Node
-	// after Provision.
+	// A machine is removed after it has been unneeded for Unneeded, or if it has no Node after
+	// Provision.
 	Unneeded, Provision time.Duration
 }
 
-// Provider answers a cluster. Its exported methods are the protocol's, but for Run and Break.
+// Provider serves a cluster's autoscaler. Its exported methods, except Run and Break, implement the
+// protocol.
 type Provider struct {
 	externalgrpc.UnimplementedCloudProviderServer
 	cfg  Config
-	work chan func(context.Context) // what takes a while: to start and to wipe
+	work chan func(context.Context) // slow operations: start and wipe
 
 	mu     sync.Mutex
-	on     map[string]*machine // by name; what is not here is off
-	broken string              // the answer to all orders, unless it is empty
+	on     map[string]*machine // by name; all other machines are off
+	broken string              // if not empty, the error for all scale-up requests
 }
 
 type machine struct {
@@ -62,7 +63,7 @@ func New(cfg Config) *Provider {
 	return &Provider{cfg: cfg, on: map[string]*machine{}, work: make(chan func(context.Context), 2*len(cfg.Machines))}
 }
 
-// Run answers until ctx ends, and returns once no machine is starting or being wiped.
+// Run serves until ctx ends, and returns once no machine is starting or being wiped.
 func (p *Provider) Run(ctx context.Context, listener net.Listener) error {
 	server := grpc.NewServer()
 	externalgrpc.RegisterCloudProviderServer(server, p)
@@ -83,14 +84,14 @@ func (p *Provider) Run(ctx context.Context, listener net.Listener) error {
 	}
 }
 
-// Break has all orders of machines fail for a reason, until it is called with none.
+// Break makes all scale-up requests fail with a reason, until it is called with an empty one.
 func (p *Provider) Break(why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.broken = why
 }
 
-// Refresh implements the protocol, as all below.
+// Refresh implements the protocol, as do all methods below.
 func (p *Provider) Refresh(context.Context, *externalgrpc.RefreshRequest) (*externalgrpc.RefreshResponse, error) {
 	return &externalgrpc.RefreshResponse{}, nil
 }
@@ -104,7 +105,7 @@ func (p *Provider) group() *externalgrpc.NodeGroup {
 	return &externalgrpc.NodeGroup{Id: Group, MaxSize: int32(len(p.cfg.Machines)), Debug: strings.Join(p.cfg.Machines, ", ")} //nolint:gosec // a few
 }
 
-// NodeGroupForNode knows nodes by their names.
+// NodeGroupForNode identifies nodes by name.
 func (p *Provider) NodeGroupForNode(_ context.Context, r *externalgrpc.NodeGroupForNodeRequest) (*externalgrpc.NodeGroupForNodeResponse, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -194,17 +195,17 @@ func (p *Provider) NodeGroupDeleteNodes(_ context.Context, r *externalgrpc.NodeG
 	return &externalgrpc.NodeGroupDeleteNodesResponse{}, nil
 }
 
-// NodeGroupDecreaseTargetSize has nothing to take back: every order is a machine at once.
+// NodeGroupDecreaseTargetSize has nothing to cancel, because every request gets a machine at once.
 func (p *Provider) NodeGroupDecreaseTargetSize(context.Context, *externalgrpc.NodeGroupDecreaseTargetSizeRequest) (*externalgrpc.NodeGroupDecreaseTargetSizeResponse, error) {
 	return nil, status.Error(codes.FailedPrecondition, "there are no orders without machines")
 }
 
-// NodeGroupTemplateNodeInfo says what a new node is like.
+// NodeGroupTemplateNodeInfo returns the template for a new node.
 func (p *Provider) NodeGroupTemplateNodeInfo(context.Context, *externalgrpc.NodeGroupTemplateNodeInfoRequest) (*externalgrpc.NodeGroupTemplateNodeInfoResponse, error) {
 	return &externalgrpc.NodeGroupTemplateNodeInfoResponse{NodeBytes: p.cfg.Node}, nil
 }
 
-// NodeGroupGetOptions sets the times.
+// NodeGroupGetOptions returns the timeouts.
 func (p *Provider) NodeGroupGetOptions(context.Context, *externalgrpc.NodeGroupAutoscalingOptionsRequest) (*externalgrpc.NodeGroupAutoscalingOptionsResponse, error) {
 	return &externalgrpc.NodeGroupAutoscalingOptionsResponse{NodeGroupAutoscalingOptions: &externalgrpc.NodeGroupAutoscalingOptions{
 		ScaleDownUtilizationThreshold: 0.5,

@@ -13,7 +13,7 @@ import (
 	"github.com/mootkube/moot/testbed/history"
 )
 
-// What is recorded as one call is sent once, even if the answer asks for another try.
+// A recorded call is sent once, even if the response asks for a retry.
 func TestRecordedOnce(t *testing.T) {
 	var requests atomic.Int64
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {

@@ -27,8 +27,7 @@ func TestQuantile(t *testing.T) {
 	}
 }
 
-// A watch that skips a change has shown it with the next; a later repeat does
-// not count.
+// A skipped change counts as seen with the next one; a later repeat does not count.
 func TestSightings(t *testing.T) {
 	s := &sightings{at: make([]time.Time, 4), last: make(chan struct{})}
 	at := func(n int) time.Time { return time.Unix(int64(n), 0) }

@@ -25,15 +25,15 @@ type asker interface {
 	Take() caller.Report
 }
 
-// ask is a client of a Service: "ask" makes a connection for each try, "hold"
-// keeps some open. Several addresses are asked side by side. For each it prints
-// a caller.Report as a line of JSON when it ends: after --tries or --for, by
-// SIGTERM, or, when none of these nor --listen is given, at the end of its input.
-// With --listen it reports while it runs, too, as a JSON list:
+// ask is a client of a Service. "ask" opens a connection for each try, and "hold" keeps several
+// open. It queries all addresses concurrently. When it ends, it prints a caller.Report for each
+// address as a line of JSON. It ends after --tries or --for, or on SIGTERM; without these flags and
+// --listen, it ends at the end of its input. With --listen it also serves reports while it runs, as
+// a JSON list:
 //
-//	GET /peek   on the window so far
-//	GET /take   on the window, and begins the next
-//	GET /renew  as take, with connections that are held made anew
+//	GET /peek   report on the current window
+//	GET /take   report, and start the next window
+//	GET /renew  like take, and reopen persistent connections
 func ask(name string, args []string) error {
 	cfg := caller.DefaultConfig("")
 	if name == "hold" {

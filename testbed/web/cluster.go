@@ -13,8 +13,8 @@ import (
 
 const serviceAccount = "/var/run/secrets/kubernetes.io/serviceaccount/"
 
-// askCluster passes on what the cluster's API answers to this pod, over a new connection. Like
-// most programs, it reads the token again and again, and the authority once.
+// askCluster calls the cluster's API over a new connection and returns the response. Like most
+// clients, it rereads the token each time but reads the CA once.
 func askCluster() http.HandlerFunc {
 	client := sync.OnceValue(func() *http.Client {
 		roots := x509.NewCertPool()

@@ -13,9 +13,9 @@ const (
 	backendPatience = 3 * time.Second
 )
 
-// forward passes each connection on to one of the addresses that a name has, as a proxy does
-// before a service that has no address of its own. It chooses once, as balancing in the kernel
-// does, and does not try another address.
+// forward forwards each connection to one of a name's addresses, like a proxy for a service without
+// a virtual IP. Like load balancing in the kernel, it chooses once and does not try another
+// address.
 func forward(args []string) error {
 	if len(args) != 1 {
 		return errors.New("forward: one NAME:PORT is wanted")

@@ -24,7 +24,7 @@ func TestPass(t *testing.T) {
 	}()
 	go func() {
 		if conn, err := backend.Accept(); err == nil {
-			asked, _ := io.ReadAll(conn) // to the end, which has to come through, too
+			asked, _ := io.ReadAll(conn) // until EOF, which must be forwarded too
 			_, _ = conn.Write(append([]byte("heard "), asked...))
 			_ = conn.Close()
 		}

@@ -161,7 +161,7 @@ func lookup(name string) error {
 	return err
 }
 
-// sleep waits, but ends at once when it is asked to.
+// sleep waits, but exits at once on a termination signal.
 func sleep(seconds string) error {
 	d, err := time.ParseDuration(seconds + "s")
 	if err != nil {

@@ -12,11 +12,11 @@ import (
 	"github.com/mdlayher/arp"
 )
 
-// ownersWithin is how long machines may take to say that they have an address.
+// ownersWithin is how long to wait for ARP replies.
 const ownersWithin = time.Second
 
-// owners asks the link eth0 who has an IPv4 address, and prints the hardware address of
-// each machine that says so, a line each.
+// owners sends an ARP request for an IPv4 address on eth0, and prints the MAC address of each
+// machine that replies, one per line.
 func owners(args []string) error {
 	if len(args) != 1 {
 		return errors.New("owners: one address is wanted")

@@ -16,11 +16,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// query asks for records of a name as a C library does: by the servers and search
-// domains of /etc/resolv.conf, one candidate after the other until one has
-// records. It prints what it finds, a line each, sorted; records that come along
-// begin with "and". A name without records of the type prints nothing, one that
-// does not exist is an error. PTR takes an address for a name.
+// query looks up a name like a C library: it uses the servers and search domains in
+// /etc/resolv.conf, and tries each candidate until one has records. It prints the records sorted,
+// one per line; additional records begin with "and". A name without records of the type prints
+// nothing, and a name that does not exist is an error. For PTR, the name is an address.
 func query(args []string) error {
 	flags := flag.NewFlagSet("web query", flag.ExitOnError)
 	server := flags.String("server", "", "ask this address instead")
@@ -112,7 +111,7 @@ func lines(m *dns.Msg) []string {
 				continue
 			}
 			value := strings.TrimPrefix(rr.String(), h.String())
-			if srv, ok := rr.(*dns.SRV); ok { // how much each weighs is not the matter
+			if srv, ok := rr.(*dns.SRV); ok { // the weights do not matter
 				value = fmt.Sprint(srv.Port, " ", srv.Target)
 			}
 			out = append(out, prefix+dns.TypeToString[h.Rrtype]+" "+value)
@@ -124,8 +123,7 @@ func lines(m *dns.Msg) []string {
 	return out
 }
 
-// nameserver answers any question for an address with the same one, until it is
-// asked to end.
+// nameserver answers every address query with the same address, until it is terminated.
 func nameserver(args []string) error {
 	if len(args) != 2 {
 		return errors.New("nameserver: needs where to listen and what to answer")
@@ -140,7 +138,7 @@ func nameserver(args []string) error {
 			header := dns.RR_Header{Name: question.Name, Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 5}
 			m.Answer = []dns.RR{&dns.A{Hdr: header, A: addr.AsSlice()}}
 		}
-		_ = w.WriteMsg(m) // who asked asks again
+		_ = w.WriteMsg(m) // the client retries
 	})}
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, unix.SIGTERM, unix.SIGINT)

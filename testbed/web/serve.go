@@ -18,16 +18,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// serve answers until it is asked to stop, then finishes what it has begun:
+// serve serves these paths until it is terminated, and then finishes open requests:
 //
-//	GET /           who answers: host name and the variable MESSAGE
-//	GET /who        who answers whom, as JSON; see who.go
+//	GET /           the host name and the variable MESSAGE
+//	GET /who        the server and the client, as JSON; see who.go
 //	GET /healthz    200, or 500 after /break
 //	GET /readyz     200 after --ready-after, unless /unready was called
-//	GET /cluster    what the cluster's API answers to this pod; see cluster.go
+//	GET /cluster    the response of the cluster API to this pod; see cluster.go
 //	GET /env        the environment
 //	GET /ip         the caller's address
-//	GET /headers    what the caller sent, with what proxies on the way added
+//	GET /headers    the request headers, including those added by proxies
 //	GET /read?f=    a file; POST /write?f= writes one, synced to the disk
 //	GET /exit?s=    end with a status
 //	GET /break, /unready, /ready
@@ -85,7 +85,7 @@ func serve(args []string) error {
 	}
 }
 
-// app is the state behind the answers.
+// app is the server's state.
 type app struct {
 	ready  time.Time
 	broken atomic.Bool

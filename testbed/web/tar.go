@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// runTar does what kubectl cp asks of tar: "cf - PATH" and "xmf - -C DIR",
-// with regular files and directories.
+// runTar implements the tar commands that kubectl cp uses, "cf - PATH" and "xmf - -C DIR", for
+// regular files and directories.
 func runTar(args []string) error {
 	dir, mode := ".", ""
 	var paths []string
@@ -24,7 +24,7 @@ func runTar(args []string) error {
 		case i == 0:
 			mode = strings.TrimPrefix(a, "-")
 		case strings.HasPrefix(a, "-"):
-			// "-" is the stream, other options (as --no-same-owner) hold anyway.
+			// "-" is the stream. Other options, such as --no-same-owner, are the default here.
 		default:
 			paths = append(paths, a)
 		}

@@ -9,8 +9,7 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// reached is the key under which a request's context has the address that its
-// connection came to.
+// reached is the context key for the local address of a request's connection.
 type reached struct{}
 
 func who(w http.ResponseWriter, r *http.Request) {
@@ -18,7 +17,7 @@ func who(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, self(r.RemoteAddr, at))
 }
 
-// self is this server as the variables POD and NODE name it, or else its host.
+// self identifies this server by the variables POD and NODE, or else by its host name.
 func self(client string, at net.Addr) caller.Answer {
 	a := caller.Answer{Pod: os.Getenv("POD"), Node: os.Getenv("NODE"), Client: client}
 	if a.Pod == "" {
@@ -30,7 +29,7 @@ func self(client string, at net.Addr) caller.Answer {
 	return a
 }
 
-// answerDatagrams answers each until the socket is closed.
+// answerDatagrams answers each datagram until the socket is closed.
 func answerDatagrams(conn net.PacketConn) error {
 	b := make([]byte, 1500)
 	for {
@@ -42,6 +41,6 @@ func answerDatagrams(conn net.PacketConn) error {
 		if err != nil {
 			return err
 		}
-		_, _ = conn.WriteTo(out, from) // one that is lost is asked for again
+		_, _ = conn.WriteTo(out, from) // the client retries if it is lost
 	}
 }

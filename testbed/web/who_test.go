@@ -11,7 +11,7 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// The client that tests use takes what the server says, over TCP and UDP.
+// The tests' client understands the server's response, over TCP and UDP.
 func TestWho(t *testing.T) {
 	t.Setenv("POD", "web-0")
 	t.Setenv("NODE", "n1")
@@ -42,7 +42,7 @@ func TestWho(t *testing.T) {
 		if r := a.Peek(); r.Failures > 0 || r.Pods["web-0"] != 3 || r.Nodes["n1"] != 3 || r.Ports[port] != 3 || r.Clients["127.0.0.1"] != 3 {
 			t.Errorf("UDP %t: %+v", udp, r)
 		}
-		// What a client tells is what the one who waits for it reads.
+		// The client's output can be decoded by its caller.
 		var list []caller.Report
 		w := httptest.NewRecorder()
 		reports([]asker{a}).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "/take", nil))

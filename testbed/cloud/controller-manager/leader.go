@@ -16,9 +16,9 @@ const (
 	leaderTimeout = 5 * time.Second
 )
 
-// followLeader returns once node is Moot's leader. When it no longer is, or that cannot be
-// told, the program starts again in place: upstream's controllers can run only once in a
-// process, and the kubelet would delay the restart of a container that exits often.
+// followLeader waits until node is Moot's leader. When it loses the leadership, or that is unknown,
+// the process re-executes itself. Upstream's controllers can run only once per process, and the
+// kubelet would delay the restart of a container that exits often.
 func followLeader(api rest.Interface, node string) {
 	klog.InfoS("Waiting until this node leads", "node", node)
 	awaitLeading(api, node, true)

@@ -47,7 +47,8 @@ func main() {
 	os.Exit(cli.Run(command))
 }
 
-// initialize makes the provider that the flags name. The command takes no error from it.
+// initialize creates the provider that the flags name. The command's interface does not let it
+// return an error.
 func initialize(c *config.CompletedConfig) cloudprovider.Interface {
 	flags := c.ComponentConfig.KubeCloudShared.CloudProvider
 	cloud, err := cloudprovider.InitCloudProvider(flags.Name, flags.CloudConfigFile)

@@ -14,7 +14,7 @@ import (
 	"github.com/mootkube/moot/testbed/cloud"
 )
 
-// GetLoadBalancerName returns the name of the Service's load balancer, which has its UID.
+// GetLoadBalancerName returns the name of the Service's load balancer, which is based on its UID.
 func (p *Provider) GetLoadBalancerName(_ context.Context, _ string, service *corev1.Service) string {
 	return cloudprovider.DefaultLoadBalancerName(service)
 }
@@ -31,7 +31,7 @@ func (p *Provider) GetLoadBalancer(ctx context.Context, cluster string, service 
 	return statusOf(b), true, nil
 }
 
-// EnsureLoadBalancer makes the Service's load balancer, or changes it, and returns its address.
+// EnsureLoadBalancer creates or updates the Service's load balancer, and returns its address.
 func (p *Provider) EnsureLoadBalancer(ctx context.Context, cluster string, service *corev1.Service, nodes []*corev1.Node) (*corev1.LoadBalancerStatus, error) {
 	want, err := p.balancerOf(ctx, cluster, service, nodes)
 	if err != nil {
@@ -44,7 +44,7 @@ func (p *Provider) EnsureLoadBalancer(ctx context.Context, cluster string, servi
 	return statusOf(b), nil
 }
 
-// UpdateLoadBalancer tells the load balancer of other nodes.
+// UpdateLoadBalancer updates the load balancer's nodes.
 func (p *Provider) UpdateLoadBalancer(ctx context.Context, cluster string, service *corev1.Service, nodes []*corev1.Node) error {
 	_, err := p.EnsureLoadBalancer(ctx, cluster, service, nodes)
 	return err
@@ -63,7 +63,7 @@ func statusOf(b cloud.LoadBalancer) *corev1.LoadBalancerStatus {
 	return &corev1.LoadBalancerStatus{Ingress: []corev1.LoadBalancerIngress{{IP: b.Address.String()}}}
 }
 
-// balancerOf is what the Service wants. Nodes whose machine is gone are left out.
+// balancerOf returns the desired load balancer for a Service. It omits nodes whose machine is gone.
 func (p *Provider) balancerOf(ctx context.Context, cluster string, service *corev1.Service, nodes []*corev1.Node) (cloud.LoadBalancer, error) {
 	b := cloud.LoadBalancer{Name: p.GetLoadBalancerName(ctx, cluster, service), Machines: []string{}}
 	for _, port := range service.Spec.Ports {

@@ -19,7 +19,7 @@ import (
 	controllersmetrics "k8s.io/component-base/metrics/prometheus/controllers"
 )
 
-// registered is a Node as a kubelet with an external cloud provider makes it.
+// registered returns a Node as registered by a kubelet with an external cloud provider.
 func registered(name, ip string, ready corev1.ConditionStatus) *corev1.Node {
 	n := node(name, "")
 	n.Annotations = map[string]string{cloudproviderapi.AnnotationAlphaProvidedIPAddr: ip}
@@ -29,7 +29,7 @@ func registered(name, ip string, ready corev1.ConditionStatus) *corev1.Node {
 	return n
 }
 
-// Upstream's controller asks again after errors of the cloud.
+// Upstream's controller retries after cloud errors.
 func TestNodesAreCompleted(t *testing.T) {
 	var asked atomic.Int32
 	p, _ := sample(t, func(next http.Handler) http.Handler {
@@ -73,7 +73,7 @@ func TestNodesAreCompleted(t *testing.T) {
 	}
 }
 
-// Nodes go with their machines, and for no other reason.
+// Nodes are deleted when their machines are gone, and for no other reason.
 func TestNodesOfGoneMachinesAreDeleted(t *testing.T) {
 	var broken atomic.Bool
 	var refused atomic.Int32

@@ -12,10 +12,10 @@ import (
 	"github.com/mootkube/moot/testbed/cloud"
 )
 
-// scheme is what provider IDs begin with.
+// scheme is the prefix of provider IDs.
 const scheme = Name + "://"
 
-// InstanceExists reports whether the Node's machine is there, on or off.
+// InstanceExists reports whether the Node's machine exists, on or off.
 func (p *Provider) InstanceExists(ctx context.Context, node *corev1.Node) (bool, error) {
 	_, err := p.machineOf(ctx, node)
 	if errors.Is(err, cloudprovider.InstanceNotFound) {
@@ -30,7 +30,7 @@ func (p *Provider) InstanceShutdown(ctx context.Context, node *corev1.Node) (boo
 	return m.Power == cloud.Off, err
 }
 
-// InstanceMetadata returns what the Node is to say of its machine.
+// InstanceMetadata returns the metadata of the Node's machine.
 func (p *Provider) InstanceMetadata(ctx context.Context, node *corev1.Node) (*cloudprovider.InstanceMetadata, error) {
 	m, err := p.machineOf(ctx, node)
 	if err != nil {
@@ -47,8 +47,8 @@ func (p *Provider) InstanceMetadata(ctx context.Context, node *corev1.Node) (*cl
 	return out, nil
 }
 
-// machineOf finds a Node's machine: by its provider ID, and by its name as long as it has
-// none. The error is [cloudprovider.InstanceNotFound] only if the cloud says so.
+// machineOf finds a Node's machine by its provider ID, or by its name if it has no ID yet. It
+// returns [cloudprovider.InstanceNotFound] only if the cloud says so.
 func (p *Provider) machineOf(ctx context.Context, node *corev1.Node) (cloud.Machine, error) {
 	if node.Spec.ProviderID == "" {
 		return p.machineNamed(ctx, node.Name)

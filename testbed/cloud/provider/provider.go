@@ -19,7 +19,7 @@ import (
 	"github.com/mootkube/moot/testbed/cloud"
 )
 
-// Name is the value of --cloud-provider, and what provider IDs begin with.
+// Name is the value of --cloud-provider and the prefix of provider IDs.
 const Name = "sample"
 
 // Config is the file that --cloud-config names.
@@ -28,7 +28,7 @@ type Config struct {
 	Timeout string `json:"timeout,omitempty"` // of one request, 10s if empty
 }
 
-// defaultTimeout is shorter than the time in which the controllers look again.
+// defaultTimeout is shorter than the controllers' resync interval.
 const defaultTimeout = 10 * time.Second
 
 // Provider is the sample's [cloudprovider.Interface].
@@ -36,7 +36,7 @@ type Provider struct{ client *cloud.Client }
 
 var _ cloudprovider.Interface = (*Provider)(nil)
 
-// New reads the configuration. It asks nothing of the cloud.
+// New reads the configuration. It does not contact the cloud.
 func New(config io.Reader) (*Provider, error) {
 	if config == nil {
 		return nil, errors.New("--cloud-config is missing: a YAML file with the url of the cloud")
@@ -68,23 +68,23 @@ func (p *Provider) ProviderName() string { return Name }
 // Initialize does nothing: there is nothing to run beside the controllers.
 func (p *Provider) Initialize(cloudprovider.ControllerClientBuilder, <-chan struct{}) {}
 
-// InstancesV2 returns what the node controllers ask about machines.
+// InstancesV2 returns the interface for the node controllers.
 func (p *Provider) InstancesV2() (cloudprovider.InstancesV2, bool) { return p, true }
 
-// LoadBalancer returns what the service controller calls.
+// LoadBalancer returns the interface for the service controller.
 func (p *Provider) LoadBalancer() (cloudprovider.LoadBalancer, bool) { return p, true }
 
-// Routes returns what the route controller calls.
+// Routes returns the interface for the route controller.
 func (p *Provider) Routes() (cloudprovider.Routes, bool) { return p, true }
 
-// Instances is not there: InstancesV2 takes its place.
+// Instances is not supported; InstancesV2 replaces it.
 func (p *Provider) Instances() (cloudprovider.Instances, bool) { return nil, false }
 
-// Zones is not there: InstancesV2 tells the zone of each machine.
+// Zones is not supported; InstancesV2 reports each machine's zone.
 func (p *Provider) Zones() (cloudprovider.Zones, bool) { return nil, false }
 
-// Clusters is not there: no controller asks for it.
+// Clusters is not supported; no controller uses it.
 func (p *Provider) Clusters() (cloudprovider.Clusters, bool) { return nil, false }
 
-// HasClusterID is true: load balancers have a name of their own, and routes are of a cluster.
+// HasClusterID returns true: load balancers have unique names, and routes belong to a cluster.
 func (p *Provider) HasClusterID() bool { return true }

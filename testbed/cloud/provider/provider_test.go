@@ -18,10 +18,10 @@ import (
 	"github.com/mootkube/moot/testbed/cloud"
 )
 
-// cluster is the name that the controllers give.
+// cluster is the cluster name that the controllers pass.
 const cluster = "kubernetes"
 
-// sample is a cloud with two machines, behind what a test puts before it.
+// sample returns a cloud with two machines, wrapped in the test's middleware.
 func sample(t *testing.T, before func(http.Handler) http.Handler) (*Provider, *cloud.Client) {
 	t.Helper()
 	handler := http.Handler(cloud.NewServer(netip.MustParsePrefix("198.51.100.0/30")))
@@ -108,8 +108,8 @@ func TestGoneMachine(t *testing.T) {
 	}
 }
 
-// A Node is deleted once its machine is said not to exist: nothing but the cloud's own
-// answer may say so.
+// A Node is deleted when its machine is reported missing, so only the cloud's own response may
+// report that.
 func TestErrorsAreNoGoneMachines(t *testing.T) {
 	status := func(code int) func(http.Handler) http.Handler {
 		return func(http.Handler) http.Handler {
@@ -206,7 +206,7 @@ func TestLoadBalancersWithoutAnAddress(t *testing.T) {
 
 func TestRoutes(t *testing.T) {
 	p, owner := sample(t, nil)
-	for range 2 { // the same again is no second route
+	for range 2 { // repeating it creates no second route
 		for name, cidr := range map[types.NodeName]string{"n1": "10.42.1.0/24", "n2": "fd42::/64"} {
 			if err := p.CreateRoute(t.Context(), cluster, "", &cloudprovider.Route{TargetNode: name, DestinationCIDR: cidr}); err != nil {
 				t.Fatal(err)

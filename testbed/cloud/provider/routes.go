@@ -38,7 +38,7 @@ func (p *Provider) ListRoutes(ctx context.Context, cluster string) ([]*cloudprov
 	return out, nil
 }
 
-// CreateRoute leads the packets for a node's pods to its machine.
+// CreateRoute routes the packets for a node's pods to its machine.
 func (p *Provider) CreateRoute(ctx context.Context, cluster, _ string, route *cloudprovider.Route) error {
 	destination, err := netip.ParsePrefix(route.DestinationCIDR)
 	if err != nil {
@@ -62,7 +62,7 @@ func (p *Provider) DeleteRoute(ctx context.Context, _ string, route *cloudprovid
 	return err
 }
 
-// routeName is the same each time, so that a route that is made again is no second one.
+// routeName is deterministic, so creating a route again does not duplicate it.
 func routeName(cluster string, destination netip.Prefix) string {
 	return cluster + "-" + strings.NewReplacer("/", "-", ":", "-", ".", "-").Replace(destination.String())
 }

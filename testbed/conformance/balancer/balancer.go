@@ -15,10 +15,9 @@ import (
 	"k8s.io/client-go/util/cert"
 )
 
-// balancer passes requests on with the credentials they came with. A client
-// certificate ends with the connection it came on, and only the administrator's
-// can be presented again, since its key is in the kubeconfig. Tokens and
-// impersonation are headers, and stay.
+// balancer forwards requests with their original credentials. Tokens and impersonation are headers,
+// so they pass through. A client certificate belongs to its connection. Only the administrator's
+// can be presented again, because its key is in the kubeconfig.
 type balancer struct {
 	servers []*url.URL
 	count   atomic.Uint64
@@ -70,8 +69,8 @@ func (b *balancer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// proxy passes requests on over connections that are authenticated as config
-// says. They speak HTTP/1.1, the only version that upgrades to streams.
+// proxy forwards requests over connections that are authenticated by config. They use HTTP/1.1, the
+// only version that can upgrade to streams.
 func (b *balancer) proxy(config *rest.Config) (http.Handler, error) {
 	tlsConfig, err := rest.TLSConfigFor(config)
 	if err != nil {
@@ -81,7 +80,7 @@ func (b *balancer) proxy(config *rest.Config) (http.Handler, error) {
 		Rewrite: func(r *httputil.ProxyRequest) {
 			server := b.servers[b.count.Add(1)%uint64(len(b.servers))]
 			r.Out.URL.Scheme, r.Out.URL.Host = server.Scheme, server.Host
-			r.Out.URL.RawQuery = r.In.URL.RawQuery // as it came, also where it cannot be parsed
+			r.Out.URL.RawQuery = r.In.URL.RawQuery // unchanged, even if it cannot be parsed
 		},
 		Transport: &http.Transport{
 			TLSClientConfig:     tlsConfig,

@@ -101,7 +101,7 @@ func TestUpgradesBecomeStreams(t *testing.T) {
 	}
 }
 
-// start serves a balancer of three API servers, and returns what its kubeconfig says.
+// start starts a balancer for three API servers, and returns its client configuration.
 func start(t *testing.T) *rest.Config {
 	t.Helper()
 	var urls []string
@@ -145,7 +145,7 @@ func start(t *testing.T) *rest.Config {
 	return config
 }
 
-// apiServer is what stands behind the balancer: it says what it sees.
+// apiServer is a backend that describes each request in its response.
 func apiServer(number int) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/number", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, number) })

@@ -42,8 +42,7 @@ func run(kubeconfig, out, listen string, urls []string) error {
 	return server.ServeTLS(l, "", "")
 }
 
-// prepare makes everything that clients need to find the balancer; the caller
-// serves.
+// prepare creates the listener, the server and the clients' kubeconfig. The caller starts serving.
 func prepare(kubeconfig, out, listen string, urls []string) (net.Listener, *http.Server, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
@@ -61,14 +60,14 @@ func prepare(kubeconfig, out, listen string, urls []string) (net.Listener, *http
 	if err != nil {
 		return nil, nil, errors.Join(err, l.Close())
 	}
-	// Clients are asked for a certificate; which ones count, b decides.
+	// Clients are asked for a certificate; b decides which ones to accept.
 	return l, &http.Server{Handler: b, TLSConfig: &tls.Config{
 		Certificates: []tls.Certificate{pair}, ClientAuth: tls.RequestClientCert,
 	}}, nil
 }
 
-// introduce makes a certificate for addr and writes a copy of the kubeconfig
-// whose current cluster is served there.
+// introduce creates a certificate for addr and writes a copy of the kubeconfig whose current
+// cluster points there.
 func introduce(kubeconfig, out string, addr net.Addr) (tls.Certificate, error) {
 	host, _, err := net.SplitHostPort(addr.String())
 	if err != nil {

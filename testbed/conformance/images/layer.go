@@ -24,7 +24,7 @@ type file struct {
 	mode int64
 }
 
-// layer packs files, and the directories above them, as root's.
+// layer packs files and their parent directories, owned by root.
 func layer(files []file) (v1.Layer, error) {
 	var buf bytes.Buffer
 	w := tar.NewWriter(&buf)

@@ -74,7 +74,7 @@ func run(base, bin, src, out string) error {
 // spec describes one image.
 type spec struct {
 	id         image.ImageID
-	debian     bool   // on the Debian file tree, else on nothing
+	debian     bool   // based on the Debian file tree, otherwise on scratch
 	files      []file // in one layer above
 	entrypoint []string
 	cmd        []string

@@ -15,10 +15,9 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 )
 
-// serve answers as an image registry with the images of a tar, over plain
-// HTTP, until it is killed. It says "serving" on standard output once all
-// images are there. The node takes it for a mirror of the registries that the
-// images' names begin with, so that even pods that always pull get theirs.
+// serve runs a plain HTTP registry with the images of a tar file until it is killed. It prints
+// "serving" once all images are loaded. The node uses it as a mirror of the registries in the
+// images' names, so that even pods that always pull get their images.
 func serve(file, addr string) error {
 	dir, err := os.MkdirTemp("", "images-")
 	if err != nil {

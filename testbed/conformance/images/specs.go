@@ -9,8 +9,8 @@ import (
 	"k8s.io/kubernetes/test/utils/image"
 )
 
-// Accounts of the images. The pair 1000 and 50000 is what the suite expects
-// agnhost to have: a user in a supplementary group by the image's own word.
+// User accounts of the images. The suite expects the agnhost image to define user 1000 with the
+// supplementary group 50000.
 const (
 	passwd = `root:x:0:0:root:/root:/bin/sh
 daemon:x:1:1:daemon:/usr/sbin:/bin/false
@@ -38,10 +38,9 @@ func specs(bin, src string) ([]spec, error) {
 	program := func(name, path string) file {
 		return file{path: path, from: filepath.Join(bin, name), mode: 0o755}
 	}
-	// Debian's dash drops variables with a dash in their names, Alpine's shell
-	// passes them on, and so does bash.
+	// Debian's dash drops variables with a dash in their names. Alpine's shell and bash keep them.
 	bash := file{path: "usr/bin/sh", link: "bash"}
-	// A spec knows the image it mounts by the name of Alpine.
+	// One spec recognizes the image that it mounts by Alpine's name.
 	release := file{path: "etc/os-release", text: "NAME=\"Alpine Linux\"\nID=debian\n"}
 	accounts := []file{{path: "etc/passwd", text: passwd}, {path: "etc/group", text: group}}
 	with := func(more ...file) []file {
@@ -117,7 +116,7 @@ func busyboxFiles(program string) ([]file, error) {
 	return append(files, file{path: "usr/bin/env", link: "../../bin/env"}), nil
 }
 
-// dirs are plain directories; tmp is everyone's.
+// dirs returns plain directories; tmp is world-writable.
 func dirs(names ...string) []file {
 	var files []file
 	for _, n := range names {
