@@ -1,4 +1,4 @@
-# What nfpm makes the .deb and the .rpm of; packages/build sets the variables.
+# nfpm's configuration for the .deb and the .rpm. packages/build sets the variables.
 name: moot
 version: ${VERSION}
 version_schema: none
@@ -14,7 +14,7 @@ description: |-
   any node, and any node that is left keeps the cluster going.
 contents:
   - {src: "${TREE}", dst: /usr, type: tree, expand: true}
-  - {dst: /etc/moot, type: dir, file_info: {mode: 0700}} # its files may have tokens
+  - {dst: /etc/moot, type: dir, file_info: {mode: 0700}} # its files may contain tokens
 scripts:
   postinstall: packages/postinstall
   preremove: packages/preremove

@@ -32,7 +32,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: system:c
 subjects:
   - {kind: ServiceAccount, name: cloud-controller-manager, namespace: kube-system}
 ---
-# Who may read its metrics, the API decides.
+# The API server decides who may read its metrics.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
@@ -50,7 +50,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: extension-apise
 subjects:
   - {kind: ServiceAccount, name: cloud-controller-manager, namespace: kube-system}
 ---
-# The Lease by which one replica leads.
+# The Lease for leader election.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -90,10 +90,10 @@ spec:
     spec:
       serviceAccountName: cloud-controller-manager
       priorityClassName: system-cluster-critical
-      hostNetwork: true # some clouds answer their machines alone
+      hostNetwork: true # some cloud APIs accept requests only from their own machines
       dnsPolicy: Default
       tolerations:
-        # Nodes have it until this program has started.
+        # Nodes have this taint until the manager has started.
         - {key: node.cloudprovider.kubernetes.io/uninitialized, value: "true", effect: NoSchedule}
         - {key: node-role.kubernetes.io/control-plane, effect: NoSchedule}
       containers:
@@ -105,7 +105,7 @@ spec:
             - --cloud-config=/etc/cloud/cloud.yaml
             - --cluster-cidr=10.42.0.0/16
           ports:
-            - {name: https, containerPort: 10258} # of the host: the replicas are on two nodes
+            - {name: https, containerPort: 10258} # a host port, so the replicas run on different nodes
           livenessProbe:
             httpGet: {scheme: HTTPS, host: 127.0.0.1, path: /healthz, port: https}
           resources:

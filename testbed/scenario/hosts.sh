@@ -1,13 +1,13 @@
-# What the scenario hosts runs on its machine, as: sh -c "$(cat hosts.sh)" hosts COMMAND …
+# The hosts scenario runs this on its machine, as: sh -c "$(cat hosts.sh)" hosts COMMAND …
 #
-#   up ARG…        what the testbed starts in place of moot up: before the first
-#                  start it loads the firewall and keeps what the machine is like
+#   up ARG…        the testbed starts this instead of moot up; before the first
+#                  start it loads the firewall and saves the machine's state
 #   firewall NAME  load the rules of a firewall, as its service does when it reloads
-#   snapshot       print what the machine is like, a line for each fact
+#   snapshot       print the machine's state, one fact per line
 #
-# The rules in the variables ufw_ip, ufw_ip6, firewalld_nft and nftables_nft are set
-# in front of this: those of ufw and firewalld as the programs have set them after
-# they were told to let in what the README names.
+# The variables ufw_ip, ufw_ip6, firewalld_nft and nftables_nft are prepended to this
+# script. The rules for ufw and firewalld are the ones that those tools generated
+# after allowing the traffic that the README names.
 
 firewall_file=/var/tmp/firewall before_file=/var/tmp/before
 
@@ -22,7 +22,7 @@ firewall() {
 
 snapshot() {
 	mkdir -p /run/mount # mount makes it, and every machine with systemd has it
-	# Addresses that the kernel still looks for elsewhere are shown as such.
+	# Wait for duplicate address detection, which marks addresses as tentative.
 	for i in $(seq 100); do
 		ip -6 addr | grep -q tentative || break
 		sleep 0.1
@@ -50,7 +50,7 @@ up() {
 		[ -e $firewall_file ] || echo ufw >$firewall_file
 		firewall "$(cat $firewall_file)" && snapshot >$before_file || return 1
 	fi
-	# Without --node-ip, for the address will change.
+	# Without --node-ip, because the address will change.
 	for arg; do
 		shift
 		case $last$arg in

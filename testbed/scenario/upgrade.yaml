@@ -1,4 +1,4 @@
-# What a cluster has that is upgraded. Nobody changes what has the label part.
+# Typical objects for the upgrade scenario. Those with the label part are never changed.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata: {name: words.upgrade.example.org}

@@ -9,7 +9,7 @@ die() {
 	exit 1
 }
 
-# qemu_name ARCH: what QEMU calls an architecture of Debian's.
+# qemu_name ARCH: QEMU's name for a Debian architecture.
 qemu_name() {
 	case $1 in
 	amd64) echo x86_64 ;;

@@ -36,7 +36,7 @@ spec:
   secretName: short
   issuerRef: {name: root, kind: ClusterIssuer}
 ---
-# What the admission webhook of the Prometheus operator mounts.
+# The certificate for the Prometheus operator's admission webhook.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:

@@ -1,4 +1,4 @@
-# A web app of three pods and its Ingress, for the controller that is there.
+# A web app with three pods and an Ingress for the installed controller.
 apiVersion: v1
 kind: Namespace
 metadata: {name: web}
@@ -25,7 +25,7 @@ kind: Service
 metadata: {name: shop, namespace: web}
 spec:
   selector: {app: shop}
-  ports: [{name: http, port: 8080}] # Skipper takes the pod's port for the Service's
+  ports: [{name: http, port: 8080}] # Skipper uses the Service's port as the pod's port
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress

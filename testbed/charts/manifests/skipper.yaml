@@ -1,5 +1,5 @@
-# Skipper behind a LoadBalancer Service. Its makers' chart is for AWS alone, and has
-# PodSecurityPolicies, which Kubernetes no longer has.
+# Skipper behind a LoadBalancer Service. The official chart is only for AWS, and uses
+# PodSecurityPolicies, which Kubernetes has removed.
 apiVersion: v1
 kind: Namespace
 metadata: {name: skipper}
@@ -45,7 +45,7 @@ spec:
         - -insecure-address=:8080
         - -wait-first-route-load
         - -wait-for-healthcheck-interval=2s
-        - -kubernetes-force-service # Services leave out pods of a dead node sooner than the API
+        - -kubernetes-force-service # Services drop a dead node's pods sooner than the API does
         ports: [{name: http, containerPort: 8080}, {name: https, containerPort: 8443}]
         readinessProbe: {httpGet: {path: /kube-system/healthz, port: http}, periodSeconds: 1}
 ---

@@ -1,6 +1,6 @@
 image: moot.example/web:v1
 replicas: 2
-# What upgrades change.
+# The values that upgrades change.
 word: first
 # A hook that fails makes the whole upgrade fail.
 hookStatus: 0

@@ -1,4 +1,4 @@
-# The show of make chaos.
+# The scenario that make chaos runs.
 about: a cluster survives the loss of its leader, of most of its nodes, and of a network link
 steps:
   - deploy: 6
@@ -13,7 +13,7 @@ steps:
     then: [one leader, 6 pods, answers]
   - wait: 5s
   - crash: all but one
-    optional: true # of three nodes one is left already
+    optional: true # with three nodes, only one is left already
     text: power fails at NODES, and one node is left
     then: [one leader, 6 pods, answers]
   - run: kubectl scale deployment/web --replicas=10
