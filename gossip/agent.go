@@ -101,7 +101,7 @@ func New(cfg Config) (*Agent, error) {
 		refreshes: make(chan chan struct{}),
 		end:       make(chan error, 1),
 		metadata: metadata{
-			number: cfg.Number, origin: cfg.Store.Origin(), startTime: cfg.Birth, api: cfg.API, version: cfg.Version,
+			number: cfg.Number, origin: cfg.Store.Origin(), startTime: cfg.StartTime, api: cfg.API, version: cfg.Version,
 			machine: cfg.Machine[:min(len(cfg.Machine), tagMachineBytes)],
 		},
 		links: make(map[string]*link),
@@ -264,7 +264,7 @@ func (a *Agent) link(name string) *link {
 func (a *Agent) self(now time.Time) Member {
 	c := a.metadata
 	m := Member{
-		Name: a.cfg.Name, Number: c.number, Origin: c.origin, Birth: c.startTime,
+		Name: a.cfg.Name, Number: c.number, Origin: c.origin, StartTime: c.startTime,
 		Addr: a.advertise(), API: c.api, Version: c.version, NoPods: c.noPods, History: c.history, State: StateAlive, Self: true,
 	}
 	switch {
@@ -298,9 +298,9 @@ func (a *Agent) Subscribe() (changed <-chan struct{}, cancel func()) { return a.
 // Leader returns the leader as this node sees it; see [Elect].
 func (a *Agent) Leader() (Member, bool) { return Elect(a.Members()) }
 
-// Hold is the store's acknowledgement hook. It calls release when a live peer has revision rev on
+// AwaitPeerAck is the store's acknowledgement hook. It calls release when a live peer has revision rev on
 // disk, after Config.AckWait at the latest, or immediately if no peer is live. It does not block.
-func (a *Agent) Hold(rev int64, release func()) { a.exchange.Acks.Hold(rev, release) }
+func (a *Agent) AwaitPeerAck(rev int64, release func()) { a.exchange.Acks.Hold(rev, release) }
 
 // SetNoPods announces whether this node's kubelet is down. In that case the node is alive but
 // nothing manages its pods.

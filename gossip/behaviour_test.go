@@ -43,7 +43,7 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 			t.Errorf("a write waited for %v, want a round trip", took)
 		}
 		// One of two peers falls silent: the other is enough.
-		c.Net.Dark(c.Nodes[1].Addr.Addr())
+		c.Net.PowerOff(c.Nodes[1].Addr.Addr())
 		if took := timedPut(t, n1, "/k/one"); took > 100*time.Millisecond {
 			t.Errorf("with one peer silent, a write waited for %v", took)
 		}
@@ -51,7 +51,7 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 			t.Errorf("counts %+v after %+v", got, before)
 		}
 		// Both are silent: one write times out and is local only; later writes do not wait.
-		c.Net.Dark(c.Nodes[2].Addr.Addr())
+		c.Net.PowerOff(c.Nodes[2].Addr.Addr())
 		if took := timedPut(t, n1, "/k/none"); took < 500*time.Millisecond || took > 600*time.Millisecond {
 			t.Errorf("with all peers silent, a write waited for %v", took)
 		}
@@ -61,8 +61,8 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 		if got := n1.Agent.Status().Acks; got.TimedOut != 1 || got.PassedOver == 0 || got.Alone != before.Alone+1 {
 			t.Errorf("counts %+v", got)
 		}
-		c.Net.Light(c.Nodes[1].Addr.Addr())
-		c.Net.Light(c.Nodes[2].Addr.Addr())
+		c.Net.PowerOn(c.Nodes[1].Addr.Addr())
+		c.Net.PowerOn(c.Nodes[2].Addr.Addr())
 		await(t, 20*time.Second, "cluster is whole again", func() bool { return whole(c.Nodes) && equal(c.Nodes) && followed(n1) == 2 })
 		acks := n1.Agent.Status().Acks.Peer
 		timedPut(t, n1, "/k/again")
@@ -86,13 +86,13 @@ func TestPauseIsASuspicionOnly(t *testing.T) {
 	inBubble(t, 4, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
 		n2 := c.Nodes[1]
-		c.Net.Dark(n2.Addr.Addr())
+		c.Net.PowerOff(n2.Addr.Addr())
 		await(t, 2*time.Second, "it is suspected", func() bool { return stateOf(c.Nodes[0], "n2") == gossip.StateSuspect })
 		if !strings.HasPrefix(leaders(c.Nodes)[0], "n1") {
 			t.Errorf("leaders %v", leaders(c.Nodes))
 		}
 		simulate.Pass(500 * time.Millisecond) // 1.5 s in all
-		c.Net.Light(n2.Addr.Addr())
+		c.Net.PowerOn(n2.Addr.Addr())
 		deadline := time.Now().Add(20 * time.Second)
 		for time.Now().Before(deadline) {
 			for _, n := range c.Nodes {
@@ -224,7 +224,7 @@ func TestRestartedNodeKnowsTheDead(t *testing.T) {
 			}
 		}
 		n3 := c.Nodes[2]
-		n3.Light()
+		n3.PowerOn()
 		if err := n3.Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -242,7 +242,7 @@ func TestRestartedNodeKnowsTheDead(t *testing.T) {
 		}
 		// Another comes back much later, with no seed either.
 		simulate.Pass(10 * time.Minute)
-		c.Nodes[1].Light()
+		c.Nodes[1].PowerOn()
 		if err := c.Nodes[1].Start(); err != nil {
 			t.Fatal(err)
 		}
@@ -358,7 +358,7 @@ func TestLeaveThatFails(t *testing.T) {
 		n1, n2 := c.Nodes[0], c.Nodes[1]
 		register(t, n1, c.Nodes...)
 		await(t, 5*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
-		c.Net.Cut(n2.Addr.Addr())
+		c.Net.Partition(n2.Addr.Addr())
 		put(t, n1, "/registry/pods/only", "x")
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
@@ -433,7 +433,7 @@ func TestCatchUpNamesTheHung(t *testing.T) {
 		if _, ok := c.Nodes[0].Memory().Get("/k/a"); !ok {
 			t.Error("caught up, and a change is missing")
 		}
-		c.Net.Dark(c.Nodes[2].Addr.Addr())
+		c.Net.PowerOff(c.Nodes[2].Addr.Addr())
 		put(t, c.Nodes[3], "/k/b", `{"b":1}`)
 		began := time.Now()
 		err := c.Nodes[0].Agent.CatchUp(t.Context())

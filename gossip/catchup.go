@@ -80,7 +80,7 @@ func (a *Agent) CatchUp(ctx context.Context) error {
 	if !known || slices.ContainsFunc(members, func(m Member) bool { return !whole[m.Name] }) {
 		return nil
 	}
-	return a.cfg.Store.Trust(ctx)
+	return a.cfg.Store.KeepOrigin(ctx)
 }
 
 // catchUpEvery is how long a hanging CatchUp call delays the next one.
@@ -110,7 +110,7 @@ func (a *Agent) catchUpWith(ctx context.Context, m Member) (all bool, err error)
 		return false, fmt.Errorf("catch up with %s: %d changes are missing: %w", m.Name, exchange.Distance(a.cfg.Store.Vector(), w.Vector), err)
 	}
 	own := a.cfg.Store.Origin()
-	return w.Beyond[own] <= a.cfg.Store.Vector()[own], nil
+	return w.Uncovered[own] <= a.cfg.Store.Vector()[own], nil
 }
 
 // await waits until this replica includes goal.

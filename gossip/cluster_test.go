@@ -203,7 +203,7 @@ func TestPartitionAndHeal(t *testing.T) {
 	inBubble(t, 5, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
 		small, large := c.Nodes[:2], c.Nodes[2:]
-		c.Net.Cut(addrs(small)...)
+		c.Net.Partition(addrs(small)...)
 		await(t, 10*time.Second, "two clusters, a leader each", func() bool {
 			return whole(small) && whole(large) && slices.Equal(leaders(c.Nodes), []string{"n1", "n3"})
 		})

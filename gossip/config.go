@@ -22,9 +22,9 @@ type Config struct {
 	Name string
 	// Number goes into the node's revisions; unique in the cluster.
 	Number crdt.NodeNumber
-	// Birth is the daemon's start time by its own clock. The agent corrects it if a member with a
+	// StartTime is the daemon's start time by its own clock. The agent corrects it if a member with a
 	// later start time has been running longer. The live member with the earliest start time leads.
-	Birth crdt.Stamp
+	StartTime crdt.Timestamp
 	// Cluster is the cluster ID. Members of another cluster are refused.
 	Cluster string
 	// Version is the binary's version. Members of another major version are refused.
@@ -116,7 +116,7 @@ func (c Config) Validate() error {
 		return fmt.Errorf("validate gossip config: name %q must have 1 to 128 bytes", c.Name)
 	case c.Number == 0:
 		return errors.New("validate gossip config: no node number")
-	case c.Birth == 0:
+	case c.StartTime == 0:
 		return errors.New("validate gossip config: no start time")
 	case c.Cluster == "" || len(c.Cluster) > 200:
 		return fmt.Errorf("validate gossip config: cluster id %q must have 1 to 200 bytes", c.Cluster)

@@ -10,7 +10,7 @@ func Elect(members []Member) (leader Member, ok bool) {
 		if m.State != StateAlive && m.State != StateSuspect {
 			continue
 		}
-		if !ok || m.Birth < leader.Birth || m.Birth == leader.Birth && m.Name < leader.Name {
+		if !ok || m.StartTime < leader.StartTime || m.StartTime == leader.StartTime && m.Name < leader.Name {
 			leader, ok = m, true
 		}
 	}

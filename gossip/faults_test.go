@@ -55,7 +55,7 @@ func (f *faults) step() {
 	case action == 1 && n.Agent != nil && len(running(f.c)) > 1:
 		f.must(n.Kill())
 	case action <= 3 && n.Agent == nil:
-		n.Light()
+		n.PowerOn()
 		f.must(n.Start())
 	case action == 4:
 		k := 1 + f.rng.IntN(len(f.c.Nodes)-1)
@@ -63,7 +63,7 @@ func (f *faults) step() {
 		for _, i := range f.rng.Perm(len(f.c.Nodes))[:k] {
 			side = append(side, f.c.Nodes[i].Addr.Addr())
 		}
-		f.c.Net.Cut(side...)
+		f.c.Net.Partition(side...)
 	case action == 5:
 		f.c.Net.Heal()
 	}
@@ -92,7 +92,7 @@ func (f *faults) heal() {
 	c.Net.Lose(0)
 	for _, n := range c.Nodes {
 		if n.Agent == nil {
-			n.Light()
+			n.PowerOn()
 			f.must(n.Start())
 		}
 	}

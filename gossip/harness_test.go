@@ -140,13 +140,13 @@ func newMachine(t *testing.T, a *authority, number int, name string) *machine {
 func (m *machine) start(seeds ...netip.AddrPort) {
 	m.t.Helper()
 	cfg := m.storeCfg
-	cfg.Hold = func(rev int64, release func()) { m.agent.Hold(rev, release) }
+	cfg.DelayReply = func(rev int64, release func()) { m.agent.AwaitPeerAck(rev, release) }
 	s, err := store.Open(cfg)
 	if err != nil {
 		m.t.Fatal(err)
 	}
 	m.store = s
-	m.cfg.Birth = crdt.StampAt(time.Now())
+	m.cfg.StartTime = crdt.TimestampAt(time.Now())
 	m.cfg.Store = gossip.Replicate(s)
 	if m.cfg.Shared = nil; m.shared {
 		m.cfg.Shared = s

@@ -13,7 +13,7 @@ import (
 // newHistory creates this node's instance of the shared history.
 func (a *Agent) newHistory(s *store.Store) *history.History {
 	return history.New(history.Config{
-		Name: a.cfg.Name, Store: s, Log: a.log, Lease: a.cfg.Lease, Pulse: a.cfg.Heartbeat,
+		Name: a.cfg.Name, Store: s, Log: a.log, Lease: a.cfg.Lease, Heartbeat: a.cfg.Heartbeat,
 		Members: a.historyMembers, Dial: a.dialHistory, CountAsYoungest: a.countAsYoungest,
 	})
 }
@@ -43,7 +43,7 @@ func (a *Agent) notifyChanges(ctx context.Context) {
 	changed, cancel := a.Subscribe()
 	defer cancel()
 	for {
-		more := a.cfg.Shared.Shown()
+		more := a.cfg.Shared.Changed()
 		a.exchange.Advanced.Fire()
 		select {
 		case <-more:
@@ -61,8 +61,8 @@ func (a *Agent) historyMembers() []history.Member {
 	out := make([]history.Member, 0, len(a.members))
 	for _, m := range a.members {
 		out = append(out, history.Member{
-			Name: m.Name, Number: m.Number, Birth: m.Birth, Self: m.Self,
-			Alive: m.State == StateAlive || m.State == StateSuspect, Able: m.History,
+			Name: m.Name, Number: m.Number, StartTime: m.StartTime, Self: m.Self,
+			Alive: m.State == StateAlive || m.State == StateSuspect, SharesHistory: m.History,
 		})
 	}
 	return out
@@ -79,7 +79,7 @@ func (a *Agent) Upstream() (name string, changed <-chan struct{}) { return a.his
 // is called when the others have continued without this node.
 func (a *Agent) countAsYoungest() {
 	err := a.updateMetadata(func(c *metadata) {
-		c.startTime = max(c.startTime+1, crdt.StampAt(a.cfg.Now()))
+		c.startTime = max(c.startTime+1, crdt.TimestampAt(a.cfg.Now()))
 		a.started = time.Now() // or the others would move their start times after this one
 	})
 	if err != nil {
@@ -98,15 +98,15 @@ func (a *Agent) joins(name string) bool {
 // partitions answers package exchange's questions about the sides of a partition.
 type partitions struct{ *Agent }
 
-// Takes reports whether this node merges a member's changes. The returned channel is closed when
+// MergesFrom reports whether this node merges a member's changes. The returned channel is closed when
 // the answer may have changed. In a shared history only the leader merges, and only from members
 // that do not follow it.
-func (p partitions) Takes(name string) (bool, <-chan struct{}) {
+func (p partitions) MergesFrom(name string) (bool, <-chan struct{}) {
 	if p.history == nil {
 		return true, nil
 	}
 	changed := p.history.Changed()
-	return p.history.Takes(name), changed
+	return p.history.MergesFrom(name), changed
 }
 
 // Stale reports whether the history that this node leads has continued without the member.

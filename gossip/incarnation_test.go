@@ -106,7 +106,7 @@ func TestCatchUpWithAPartialFrame(t *testing.T) {
 	next := n1.store.Vector()[own] + 1
 	n1.stop()
 	for i := range uint64(10) {
-		r := crdt.Put(nil, fmt.Append(nil, "/registry/lost/", i), []byte("x"), crdt.Dot{Origin: own, Seq: next + i}, crdt.StampAt(time.Now()), crdt.Change{})
+		r := crdt.Put(nil, fmt.Append(nil, "/registry/lost/", i), []byte("x"), crdt.Dot{Origin: own, Seq: next + i}, crdt.TimestampAt(time.Now()), crdt.Change{})
 		if err := n2.store.Apply(t.Context(), []*crdt.Record{r}, nil); err != nil {
 			t.Fatal(err)
 		}

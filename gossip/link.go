@@ -108,7 +108,7 @@ func (l *link) setSeniority(s seniority) {
 
 // seniority returns the peer's current seniority. It is zero if the daemon with this start time has
 // not reported one.
-func (l *link) seniority(startTime crdt.Stamp, now time.Time) seniority {
+func (l *link) seniority(startTime crdt.Timestamp, now time.Time) seniority {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.said.startTime != startTime {

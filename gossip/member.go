@@ -22,16 +22,16 @@ const (
 
 // Member is one node of the cluster, this one included, as this node sees it.
 type Member struct {
-	Name    string          `json:"name"`
-	Number  crdt.NodeNumber `json:"number"`
-	Origin  crdt.Origin     `json:"origin"`
-	Birth   crdt.Stamp      `json:"birth"`
-	Addr    netip.AddrPort  `json:"addr"` // of the gossip port
-	API     netip.AddrPort  `json:"api"`
-	Version string          `json:"version"`
-	State   State           `json:"state"`
-	Since   time.Time       `json:"since"`          // when State began, by this node's clock
-	Until   time.Time       `json:"until,omitzero"` // end of the announced restart window
+	Name      string          `json:"name"`
+	Number    crdt.NodeNumber `json:"number"`
+	Origin    crdt.Origin     `json:"origin"`
+	StartTime crdt.Timestamp  `json:"birth"`
+	Addr      netip.AddrPort  `json:"addr"` // of the gossip port
+	API       netip.AddrPort  `json:"api"`
+	Version   string          `json:"version"`
+	State     State           `json:"state"`
+	Since     time.Time       `json:"since"`          // when State began, by this node's clock
+	Until     time.Time       `json:"until,omitzero"` // end of the announced restart window
 	// Silent is the time since which a suspect or dead member has been silent.
 	Silent time.Time `json:"silent,omitzero"`
 	Self   bool      `json:"self,omitempty"`
@@ -47,5 +47,5 @@ func (m Member) Live() bool {
 	return m.State == StateAlive || m.State == StateSuspect || m.State == StateRestarting
 }
 
-// Older reports whether the member is live and runs a version without the shared history.
-func (m Member) Older() bool { return m.Live() && !m.History }
+// RunsOlderVersion reports whether the member is live and runs a version without the shared history.
+func (m Member) RunsOlderVersion() bool { return m.Live() && !m.History }

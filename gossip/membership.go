@@ -190,7 +190,7 @@ func (w *membersLoop) compute(now time.Time, unconfirmed, gone []string) {
 	members := v.members()
 	changed := !maps.Equal(members, a.members)
 	for name, m := range members {
-		if a.history != nil && m.Older() && !a.members[name].Older() {
+		if a.history != nil && m.RunsOlderVersion() && !a.members[name].RunsOlderVersion() {
 			a.log.Warn("a member runs an older version of moot: upgrade it", "member", name)
 		}
 	}
@@ -234,7 +234,7 @@ func (a *Agent) reportLivePeers(members map[string]Member) {
 	for name, m := range members {
 		live[name] = m.State == StateAlive || m.State == StateRestarting
 	}
-	a.exchange.Acks.Judge(live)
+	a.exchange.Acks.SetLive(live)
 }
 
 // follow starts and stops streams so that this node tails the selected peers.

@@ -32,7 +32,7 @@ func readAges(r *wire.Reader, self, lead *seniority) {
 	if len(r.B) == 0 {
 		return
 	}
-	self.age, lead.startTime, lead.age = readAge(r), crdt.Stamp(r.Uint()), readAge(r)
+	self.age, lead.startTime, lead.age = readAge(r), crdt.Timestamp(r.Uint()), readAge(r)
 }
 
 func readAge(r *wire.Reader) time.Duration { return time.Duration(min(r.Uint(), math.MaxInt64)) } //nolint:gosec // bounded
@@ -72,21 +72,21 @@ func decodeHello(b []byte) (hello, error) {
 	if v := d.Uint(); v != wireVersion {
 		return hello{}, fmt.Errorf("%w: replication protocol version %d, not %d", wire.ErrMalformed, v, wireVersion)
 	}
-	m := hello{Mode: d.Uint(), Cluster: d.Text(), Name: d.Text(), Self: seniority{startTime: crdt.Stamp(d.Uint())}}
+	m := hello{Mode: d.Uint(), Cluster: d.Text(), Name: d.Text(), Self: seniority{startTime: crdt.Timestamp(d.Uint())}}
 	readAges(&d, &m.Self, &m.Lead)
 	return m, d.End()
 }
 
 // welcome answers a hello.
 type welcome struct {
-	Name     string
-	Self     seniority
-	Lead     seniority // of the leader, if the server knows it
-	Origin   crdt.Origin
-	Revision int64
-	Vector   crdt.Vector
-	Stable   crdt.Vector
-	Beyond   crdt.Vector // see [Replica]
+	Name      string
+	Self      seniority
+	Lead      seniority // of the leader, if the server knows it
+	Origin    crdt.Origin
+	Revision  int64
+	Vector    crdt.Vector
+	Stable    crdt.Vector
+	Uncovered crdt.Vector // see [Replica]
 }
 
 func (m *welcome) append(w *wire.Writer) {
@@ -97,18 +97,18 @@ func (m *welcome) append(w *wire.Writer) {
 	w.Vector(m.Vector)
 	w.Vector(m.Stable)
 	appendAges(w, m.Self, m.Lead)
-	w.Vector(m.Beyond)
+	w.Vector(m.Uncovered)
 }
 
 func decodeWelcome(b []byte) (welcome, error) {
 	d := wire.Reader{B: b}
 	m := welcome{
-		Name: d.Text(), Self: seniority{startTime: crdt.Stamp(d.Uint())}, Origin: crdt.Origin(d.Uint()),
+		Name: d.Text(), Self: seniority{startTime: crdt.Timestamp(d.Uint())}, Origin: crdt.Origin(d.Uint()),
 		Revision: d.Int(), Vector: d.Vector(), Stable: d.Vector(),
 	}
 	readAges(&d, &m.Self, &m.Lead)
 	if len(d.B) > 0 { // older versions do not send this
-		m.Beyond = d.Vector()
+		m.Uncovered = d.Vector()
 	}
 	return m, d.End()
 }

@@ -82,7 +82,7 @@ func TestMessagesOfFormat1(t *testing.T) {
 		},
 		"welcome": {
 			"016e010205" + vector + vector + "040506" + vector,
-			&welcome{Name: "n", Self: seniority{1, 4}, Lead: seniority{5, 6}, Origin: 2, Revision: -3, Vector: v, Stable: v, Beyond: v},
+			&welcome{Name: "n", Self: seniority{1, 4}, Lead: seniority{5, 6}, Origin: 2, Revision: -3, Vector: v, Stable: v, Uncovered: v},
 			func(b []byte) (any, error) { m, err := decodeWelcome(b); return &m, err },
 		},
 		"fail": {

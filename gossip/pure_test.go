@@ -11,8 +11,8 @@ import (
 )
 
 func TestElect(t *testing.T) {
-	m := func(name string, startTime crdt.Stamp, s State) Member {
-		return Member{Name: name, Birth: startTime, State: s}
+	m := func(name string, startTime crdt.Timestamp, s State) Member {
+		return Member{Name: name, StartTime: startTime, State: s}
 	}
 	for what, c := range map[string]struct {
 		members []Member

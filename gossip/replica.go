@@ -17,17 +17,17 @@ type Replica interface {
 
 	// Revision is the newest visible revision.
 	Revision() int64
-	// Beyond returns the changes that are on disk but not yet in the version vector.
-	Beyond() crdt.Vector
+	// Uncovered returns the changes that are on disk but not yet in the version vector.
+	Uncovered() crdt.Vector
 	// SetStable tells the store that every member has these changes.
 	SetStable(crdt.Vector)
 	// SetAway tells the store whether any members are away.
 	SetAway(store.Away)
 	// Digest is equal for replicas of equal content.
 	Digest() string
-	// Trust tells the store that it has every change of its own origin that any member knows.
+	// KeepOrigin tells the store that it has every change of its own origin that any member knows.
 	// Without this call, a store whose disk may have been rolled back starts a new origin.
-	Trust(ctx context.Context) error
+	KeepOrigin(ctx context.Context) error
 
 	// List returns the values of the keys below prefix. Delete deletes a key.
 	List(ctx context.Context, prefix string) (map[string][]byte, error)

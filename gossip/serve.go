@@ -103,10 +103,10 @@ func (v *server) greet() (hello, error) {
 	}
 	a.handleGreeting(a.current(), v.peer, h.Self, h.Lead)
 	own, lead := a.seniority()
-	beyond := a.cfg.Store.Beyond() // read first: these changes move into the version vector
+	beyond := a.cfg.Store.Uncovered() // read first: these changes move into the version vector
 	w := welcome{
 		Name: a.cfg.Name, Self: own, Lead: lead, Origin: a.cfg.Store.Origin(),
-		Revision: a.cfg.Store.Revision(), Vector: a.cfg.Store.Vector(), Stable: a.stability.get(), Beyond: beyond,
+		Revision: a.cfg.Store.Revision(), Vector: a.cfg.Store.Vector(), Stable: a.stability.get(), Uncovered: beyond,
 	}
 	v.stable = w.Stable
 	return h, v.out.send(wire.Message(msgWelcome, w.append))
@@ -168,7 +168,7 @@ func (v *server) beat(probe int64) error {
 	if probe != 0 { // only on the reading goroutine
 		b.Digest, b.Whole = a.digest()
 		if stable := a.stability.get(); !v.stable.Includes(stable) {
-			b.Stable, v.stable = exchange.News(v.stable, stable), stable
+			b.Stable, v.stable = exchange.Newer(v.stable, stable), stable
 		}
 	}
 	return v.out.send(wire.Message(msgBeat, b.append))

@@ -13,8 +13,8 @@ import (
 
 // seniority describes how long a daemon has been running.
 type seniority struct {
-	startTime crdt.Stamp    // as announced
-	age       time.Duration // uptime, by the monotonic clock
+	startTime crdt.Timestamp // as announced
+	age       time.Duration  // uptime, by the monotonic clock
 }
 
 // correctedStartTime returns the start time that s should announce after it has learned of others. It is
@@ -25,14 +25,14 @@ type seniority struct {
 // longest uptime never changes its own, and every other member changes at most once for each member
 // that has been running longer. An uptime that was reported a while ago is too small, which errs on
 // the side of no change.
-func (s seniority) correctedStartTime(others ...seniority) crdt.Stamp {
+func (s seniority) correctedStartTime(others ...seniority) crdt.Timestamp {
 	startTime := s.startTime
 	for _, o := range others {
 		longer := o.age - s.age
 		if s.startTime >= o.startTime || longer <= ageError(o.age) {
 			continue
 		}
-		startTime = max(startTime, o.startTime+1, crdt.StampAt(o.startTime.Time().Add(longer)))
+		startTime = max(startTime, o.startTime+1, crdt.TimestampAt(o.startTime.Time().Add(longer)))
 	}
 	return startTime
 }
@@ -49,13 +49,13 @@ func (a *Agent) seniority() (own, lead seniority) {
 	now := time.Now()
 	own = seniority{startTime: a.metadata.startTime, age: now.Sub(a.started)}
 	if l := a.links[a.leader]; l != nil && a.leader != a.cfg.Name {
-		lead = l.seniority(a.members[a.leader].Birth, now)
+		lead = l.seniority(a.members[a.leader].StartTime, now)
 	}
 	return own, lead
 }
 
 // startTime returns the start time that this node announces.
-func (a *Agent) startTime() crdt.Stamp {
+func (a *Agent) startTime() crdt.Timestamp {
 	own, _ := a.seniority()
 	return own.startTime
 }

@@ -14,14 +14,14 @@ func TestStartTimeIsCorrected(t *testing.T) {
 	// ran is a daemon that has run for age and whose clock was wrong by so much
 	// when it started.
 	ran := func(age, wrong time.Duration) seniority {
-		return seniority{startTime: crdt.StampAt(now.Add(wrong - age)), age: age}
+		return seniority{startTime: crdt.TimestampAt(now.Add(wrong - age)), age: age}
 	}
 	const year = 365 * 24 * time.Hour
-	stamp := func(ago time.Duration) crdt.Stamp { return crdt.StampAt(now.Add(-ago)) }
+	stamp := func(ago time.Duration) crdt.Timestamp { return crdt.TimestampAt(now.Add(-ago)) }
 	for what, c := range map[string]struct {
 		own    seniority
 		others []seniority
-		want   crdt.Stamp // zero: as it was
+		want   crdt.Timestamp // zero: as it was
 	}{
 		"alone":                            {own: ran(time.Hour, -year)},
 		"younger":                          {own: ran(time.Minute, 0), others: []seniority{ran(time.Hour, 0)}},
@@ -67,7 +67,7 @@ func TestStartTimesConvergeInUptimeOrder(t *testing.T) {
 		all := make([]seniority, 2+rng.IntN(8))
 		for i := range all {
 			age := time.Duration(1+i) * time.Hour
-			all[i] = seniority{startTime: crdt.StampAt(now.Add(time.Duration(rng.IntN(20)-10)*1000*time.Hour - age)), age: age}
+			all[i] = seniority{startTime: crdt.TimestampAt(now.Add(time.Duration(rng.IntN(20)-10)*1000*time.Hour - age)), age: age}
 		}
 		first := all[len(all)-1]
 		changes := 0

@@ -57,7 +57,7 @@ func TestStuckPeerKeepsNobodyWaiting(t *testing.T) {
 			put(t, n2, fmt.Sprintf("/registry/pods/p%d", i), "x")
 		}
 		await(t, 10*time.Second, "two have it", func() bool { return equal(c.Nodes[:2]) })
-		c.Net.Cut(n2.Addr.Addr())
+		c.Net.Partition(n2.Addr.Addr())
 		if err := n3.Start(n1.Addr); err != nil {
 			t.Fatal(err)
 		}

@@ -30,7 +30,7 @@ const (
 type metadata struct {
 	number    crdt.NodeNumber
 	origin    crdt.Origin
-	startTime crdt.Stamp
+	startTime crdt.Timestamp
 	api       netip.AddrPort
 	version   string
 	restart   time.Time
@@ -80,7 +80,7 @@ func parseMetadata(tags map[string]string) metadata {
 	c := metadata{
 		number:    crdt.NodeNumber(number(tagNumber, 16)), //nolint:gosec // parsed as 16 bits
 		origin:    crdt.Origin(number(tagOrigin, 64)),
-		startTime: crdt.Stamp(number(tagStartTime, 64)),
+		startTime: crdt.Timestamp(number(tagStartTime, 64)),
 		version:   tags[tagVersion],
 		leaving:   tags[tagLeaving] != "",
 		noPods:    tags[tagNoPods] != "",

@@ -99,7 +99,7 @@ func (v view) members() map[string]Member {
 	}
 	for name, p := range v.peers {
 		m := Member{
-			Name: name, Number: p.metadata.number, Origin: p.metadata.origin, Birth: p.metadata.startTime,
+			Name: name, Number: p.metadata.number, Origin: p.metadata.origin, StartTime: p.metadata.startTime,
 			Addr: p.addr, API: p.metadata.api, Version: p.metadata.version, Until: p.metadata.restart, NoPods: p.metadata.noPods, History: p.metadata.history,
 		}
 		m.State = state(p, v.evidence[name], v.now, v.limits)
@@ -112,7 +112,7 @@ func (v view) members() map[string]Member {
 	for name, m := range out {
 		b, known := v.before[name]
 		m.Since = v.now
-		if known && b.State == m.State && b.Birth == m.Birth {
+		if known && b.State == m.State && b.StartTime == m.StartTime {
 			m.Since = b.Since
 		}
 		m.Silent = v.silentSince(m, b)
@@ -142,7 +142,7 @@ func (v view) silentSince(m, b Member) time.Time {
 	switch {
 	case !isSilent(m.State):
 		return time.Time{}
-	case isSilent(b.State) && b.Birth == m.Birth:
+	case isSilent(b.State) && b.StartTime == m.StartTime:
 		return b.Silent
 	case b.State == StateAlive:
 		return v.now.Add(-v.evidence[m.Name].silent)

@@ -21,7 +21,7 @@ func wrongAtStart(c *simulate.Cluster, name string, by, after time.Duration) {
 			return
 		}
 		started := time.Now()
-		cfg.Birth = crdt.StampAt(started.Add(by))
+		cfg.StartTime = crdt.TimestampAt(started.Add(by))
 		cfg.Now = func() time.Time {
 			now := time.Now()
 			if now.Sub(started) >= after {
@@ -73,12 +73,12 @@ func TestClockInThePastDoesNotLead(t *testing.T) {
 
 				pi := c.Add()
 				wrongAtStart(c, pi.Name, -tenYears, after)
-				c.Net.Dark(pi.Addr.Addr())
+				c.Net.PowerOff(pi.Addr.Addr())
 				if err := pi.Start(old[1].Addr); err != nil {
 					t.Fatal(err)
 				}
 				simulate.Pass(2 * time.Second)
-				c.Net.Light(pi.Addr.Addr())
+				c.Net.PowerOn(pi.Addr.Addr())
 				await(t, 20*time.Second, "it is in", func() bool { return whole(c.Nodes) })
 				before = append(before, terms(c.Nodes[3:])...)
 				simulate.Pass(20 * time.Second)
@@ -112,7 +112,7 @@ func TestClockInThePastAlone(t *testing.T) {
 				run(n1, n1)
 				run(n2, n1)
 				wrongAtStart(c, pi.Name, -tenYears, 10*time.Second)
-				c.Net.Cut(pi.Addr.Addr())
+				c.Net.Partition(pi.Addr.Addr())
 				if seeks {
 					run(pi, n4)
 				} else {
@@ -143,21 +143,21 @@ func TestClockInThePastAlone(t *testing.T) {
 func TestClockInTheFuture(t *testing.T) {
 	inBubble(t, 4, func(t *testing.T, c *simulate.Cluster) {
 		wrongAtStart(c, "n2", tenYears, tenYears)
-		startTimes := map[string]crdt.Stamp{}
+		startTimes := map[string]crdt.Timestamp{}
 		for _, n := range c.Nodes {
 			if err := n.Start(c.Nodes[0].Addr, c.Nodes[1].Addr); err != nil {
 				t.Fatal(err)
 			}
 			for _, m := range n.Agent.Members() {
 				if m.Self {
-					startTimes[m.Name] = m.Birth
+					startTimes[m.Name] = m.StartTime
 				}
 			}
 			simulate.Pass(10 * time.Second)
 		}
 		await(t, 10*time.Second, "cluster forms", func() bool { return whole(c.Nodes) })
 		for _, m := range c.Nodes[3].Agent.Members()[:2] {
-			if m.Birth != startTimes[m.Name] {
+			if m.StartTime != startTimes[m.Name] {
 				t.Errorf("%s has changed its start time", m.Name)
 			}
 		}

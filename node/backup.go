@@ -43,7 +43,7 @@ func writeBackup(ctx context.Context, w io.Writer, s backupStore, h backup.Heade
 			return fmt.Errorf("read the store: %w", err)
 		}
 		for _, kv := range page.KVs {
-			if !store.Kept(kv.Key) {
+			if !store.IsBackedUp(kv.Key) {
 				continue
 			}
 			if err := out.Put(kv.Key, kv.Value); err != nil {

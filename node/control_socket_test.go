@@ -130,7 +130,7 @@ func content(t *testing.T, db *store.Store) map[string]string {
 	}
 	all := map[string]string{}
 	for _, kv := range result.KVs {
-		if store.Kept(kv.Key) && !strings.HasPrefix(string(kv.Key), memberPrefix) {
+		if store.IsBackedUp(kv.Key) && !strings.HasPrefix(string(kv.Key), memberPrefix) {
 			all[string(kv.Key)] = string(kv.Value)
 		}
 	}

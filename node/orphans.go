@@ -159,7 +159,7 @@ func isCustomGroup(group string) bool {
 // deleteOrphan deletes an object and records a conflict, unless the object has changed or its
 // parent exists again.
 func deleteOrphan(ctx context.Context, db *store.Store, kv *store.KeyValue, parent, uid string) error {
-	now := crdt.StampAt(time.Now())
+	now := crdt.TimestampAt(time.Now())
 	lost, err := json.Marshal(crdt.Conflict{
 		Key: string(kv.Key), UID: uid, Rule: crdt.RuleDeleted, Lost: kv.Value, LostAt: now, KeptAt: now,
 	})

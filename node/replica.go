@@ -53,7 +53,7 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 	cfg := store.DefaultConfig(n.cfg.storeDir())
 	cfg.Log, cfg.Node, cfg.Schema = n.log, m.Number, r.schemas
 	cfg.RunFile = filepath.Join(n.cfg.StateDir, "store.run")
-	cfg.Hold = func(rev int64, release func()) { r.agent.Hold(rev, release) }
+	cfg.DelayReply = func(rev int64, release func()) { r.agent.AwaitPeerAck(rev, release) }
 	db, err := store.Open(cfg)
 	if err != nil {
 		return nil, err
@@ -61,7 +61,7 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 	r.db = db
 	gossipCfg := gossip.DefaultConfig()
 	gossipCfg.Log, gossipCfg.Name, gossipCfg.Number = n.log, m.Name, m.Number
-	gossipCfg.Birth = crdt.StampAt(time.Now())
+	gossipCfg.StartTime = crdt.TimestampAt(time.Now())
 	gossipCfg.Cluster, gossipCfg.Version = keys.Cluster, Version
 	gossipCfg.Bind = netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(n.cfg.Port)) //nolint:gosec // Validate bounds the port
 	gossipCfg.Advertise, gossipCfg.API = n.cfg.peerAddr(), n.cfg.apiAddr()

@@ -104,7 +104,7 @@ func announcersOf(members []gossip.Member) []announce.Member {
 	out := make([]announce.Member, 0, len(members))
 	for _, m := range members {
 		out = append(out, announce.Member{
-			Name: m.Name, Birth: strconv.FormatUint(uint64(m.Birth), 36), Alive: m.Self || m.State == gossip.StateAlive,
+			Name: m.Name, Birth: strconv.FormatUint(uint64(m.StartTime), 36), Alive: m.Self || m.State == gossip.StateAlive,
 		})
 	}
 	return out

@@ -11,7 +11,7 @@ import (
 func warnOlder(members []gossip.Member) string {
 	var older []string
 	for _, m := range members {
-		if m.Older() {
+		if m.RunsOlderVersion() {
 			older = append(older, m.Name)
 		}
 	}

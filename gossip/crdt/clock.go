@@ -10,23 +10,23 @@ import (
 // counter overflows into the microseconds, which preserves the order.
 const stampLogicalBits = 12
 
-// Stamp is a timestamp of a hybrid logical clock: microseconds since the Unix epoch in the high 52
+// Timestamp is a timestamp of a hybrid logical clock: microseconds since the Unix epoch in the high 52
 // bits, a counter in the low 12. Timestamps compare as integers. See Kulkarni et al., "Logical
 // Physical Clocks and Consistent Snapshots in Globally Distributed Databases", 2014.
-type Stamp uint64
+type Timestamp uint64
 
-// StampAt returns the first timestamp in the microsecond of t. It clamps t to the supported range,
+// TimestampAt returns the first timestamp in the microsecond of t. It clamps t to the supported range,
 // which ends in 2112.
-func StampAt(t time.Time) Stamp {
+func TimestampAt(t time.Time) Timestamp {
 	us := min(max(t.UnixMicro(), 0), 1<<(64-stampLogicalBits)-1)
-	return Stamp(us) << stampLogicalBits
+	return Timestamp(us) << stampLogicalBits
 }
 
 // Time returns the physical part of the timestamp.
-func (s Stamp) Time() time.Time { return time.UnixMicro(int64(s >> stampLogicalBits)) }
+func (s Timestamp) Time() time.Time { return time.UnixMicro(int64(s >> stampLogicalBits)) }
 
 // String returns the physical time and the counter.
-func (s Stamp) String() string {
+func (s Timestamp) String() string {
 	return fmt.Sprintf("%s+%d", s.Time().UTC().Format("2006-01-02T15:04:05.000000Z"), s&(1<<stampLogicalBits-1))
 }
 
@@ -36,21 +36,21 @@ var ErrDrift = errors.New("timestamp is too far ahead of this machine's clock: s
 // Clock is an immutable hybrid logical clock. It stores the highest timestamp that it has issued or
 // seen, and its methods return the updated clock. The zero Clock is ready to use.
 type Clock struct {
-	High Stamp
+	High Timestamp
 }
 
 // Tick returns the updated clock and the timestamp for a local event at now. The timestamp is
 // higher than any that the clock has issued or seen, even if now went backwards.
-func (c Clock) Tick(now time.Time) (Clock, Stamp) {
-	s := max(StampAt(now), c.High+1)
+func (c Clock) Tick(now time.Time) (Clock, Timestamp) {
+	s := max(TimestampAt(now), c.High+1)
 	return Clock{High: s}, s
 }
 
 // Observe returns the clock updated with a remote timestamp. If the timestamp is more than maxDrift
 // ahead of now, Observe returns [ErrDrift] and the unchanged clock, so that one wrong clock cannot
 // advance all others.
-func (c Clock) Observe(now time.Time, remote Stamp, maxDrift time.Duration) (Clock, error) {
-	if remote > StampAt(now.Add(maxDrift)) {
+func (c Clock) Observe(now time.Time, remote Timestamp, maxDrift time.Duration) (Clock, error) {
+	if remote > TimestampAt(now.Add(maxDrift)) {
 		return c, fmt.Errorf("observe timestamp %s at %s: %w", remote, now.UTC().Format(time.RFC3339Nano), ErrDrift)
 	}
 	return Clock{High: max(c.High, remote)}, nil

@@ -10,11 +10,11 @@ import (
 var testTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
 func TestClock(t *testing.T) {
-	at := func(d time.Duration) Stamp { return StampAt(testTime.Add(d)) }
+	at := func(d time.Duration) Timestamp { return TimestampAt(testTime.Add(d)) }
 	var c Clock
-	tick := func(now, wall time.Duration, logical Stamp) {
+	tick := func(now, wall time.Duration, logical Timestamp) {
 		t.Helper()
-		var s Stamp
+		var s Timestamp
 		if c, s = c.Tick(testTime.Add(now)); s != at(wall)+logical {
 			t.Errorf("tick at %v: got %s, want %s", now, s, at(wall)+logical)
 		}
@@ -42,13 +42,13 @@ func TestClock(t *testing.T) {
 	if c, err = c.Observe(testTime, at(-time.Hour), 0); err != nil || c != before {
 		t.Errorf("an old stamp moved the clock to %s, %v", c.High, err)
 	}
-	if got := StampAt(time.Unix(-5, 0)); got != 0 {
+	if got := TimestampAt(time.Unix(-5, 0)); got != 0 {
 		t.Errorf("a time before 1970 has stamp %d", got)
 	}
 }
 
 func TestStampTime(t *testing.T) {
-	if got := (StampAt(testTime) + 3).String(); got != "2026-07-01T12:00:00.000000Z+3" {
+	if got := (TimestampAt(testTime) + 3).String(); got != "2026-07-01T12:00:00.000000Z+3" {
 		t.Errorf("stamp prints as %s", got)
 	}
 }

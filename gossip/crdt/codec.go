@@ -62,7 +62,7 @@ func appendHeader(b []byte, r *Record, local bool) []byte {
 	}
 	b = appendFixed(b, fieldOrigin, uint64(r.Dot.Origin))
 	b = appendVarint(b, fieldSeq, r.Dot.Seq)
-	b = appendFixed(b, fieldStamp, uint64(r.Stamp))
+	b = appendFixed(b, fieldStamp, uint64(r.Timestamp))
 	if local {
 		b = appendFixed(b, fieldCreate, uint64(r.Create))
 		b = appendFixed(b, fieldMod, uint64(r.Mod))
@@ -234,7 +234,7 @@ func (r *Record) setNumber(num protowire.Number, v uint64, fixed bool) (bool, er
 	case fieldOrigin:
 		r.Dot.Origin = Origin(v)
 	case fieldStamp:
-		r.Stamp = Stamp(v)
+		r.Timestamp = Timestamp(v)
 	case fieldCreate:
 		r.Create = Revision(v)
 	case fieldMod:

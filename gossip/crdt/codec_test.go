@@ -16,7 +16,7 @@ func sampleRecord() *Record {
 		Key:        []byte("/registry/pods/default/web"),
 		Value:      []byte("value"),
 		Dot:        Dot{Origin: 0x0102030405060708, Seq: 300},
-		Stamp:      0x1122334455667788,
+		Timestamp:  0x1122334455667788,
 		Create:     10 << 16,
 		Mod:        12 << 16,
 		Version:    3,
@@ -24,7 +24,7 @@ func sampleRecord() *Record {
 		Deadline:   1_700_000_000_000,
 		UID:        "uid",
 		APIVersion: "v1",
-		Meta:       Put(&Record{Key: []byte("k"), Dot: Dot{Origin: 9, Seq: 1}, Stamp: 77, UID: "uid"}, nil, nil, Dot{Origin: 0x0102030405060708, Seq: 300}, 0x1122334455667788, Change{UID: "uid"}).Meta,
+		Meta:       Put(&Record{Key: []byte("k"), Dot: Dot{Origin: 9, Seq: 1}, Timestamp: 77, UID: "uid"}, nil, nil, Dot{Origin: 0x0102030405060708, Seq: 300}, 0x1122334455667788, Change{UID: "uid"}).Meta,
 	}
 }
 
@@ -69,9 +69,9 @@ func TestRecordRoundTrip(t *testing.T) {
 
 func randomRecord(rng *rand.Rand) *Record {
 	r := &Record{
-		Key:   []byte{byte(rng.IntN(256)), 'k'},
-		Dot:   Dot{Origin: Origin(rng.Uint64() | 1), Seq: rng.Uint64() | 1},
-		Stamp: Stamp(rng.Uint64()>>1 | 1<<40),
+		Key:       []byte{byte(rng.IntN(256)), 'k'},
+		Dot:       Dot{Origin: Origin(rng.Uint64() | 1), Seq: rng.Uint64() | 1},
+		Timestamp: Timestamp(rng.Uint64()>>1 | 1<<40),
 	}
 	if rng.IntN(3) == 0 {
 		r.Lease, r.Deadline = rng.Int64(), rng.Int64()
@@ -126,7 +126,7 @@ func TestDecodeRefuses(t *testing.T) {
 		"key too long":        with(func(r *Record) { r.Key = make([]byte, MaxKeyBytes+1) }),
 		"no dot":              with(func(r *Record) { r.Dot = Dot{} }),
 		"half a dot":          with(func(r *Record) { r.Dot.Seq = 0 }),
-		"no stamp":            with(func(r *Record) { r.Stamp = 0 }),
+		"no stamp":            with(func(r *Record) { r.Timestamp = 0 }),
 		"meta of no state":    with(func(r *Record) { r.Meta = []byte{metaVersion, 0x80} }),
 		"meta cut short":      with(func(r *Record) { r.Meta = r.Meta[:len(r.Meta)-1] }),
 		"delete with value":   with(func(r *Record) { r.Deleted = true }),

@@ -37,8 +37,8 @@ type Conflict struct {
 	Kept   json.RawMessage `json:"kept,omitempty"` // absent if a removal won
 	LostBy Dot             `json:"lostBy,omitzero"`
 	KeptBy Dot             `json:"keptBy,omitzero"`
-	LostAt Stamp           `json:"lostAt,omitempty"`
-	KeptAt Stamp           `json:"keptAt,omitempty"`
+	LostAt Timestamp       `json:"lostAt,omitempty"`
+	KeptAt Timestamp       `json:"keptAt,omitempty"`
 }
 
 // Observed reports whether the losing value is one that controllers will compute again: a status,
@@ -191,7 +191,7 @@ func (j *joiner) noteOpaque(lose, win *incarnation) {
 func Overruled(current, incoming *Record) Conflict {
 	c := Conflict{
 		Key: string(current.Key), UID: incoming.UID, Rule: RuleUnanswered,
-		LostBy: incoming.Dot, KeptBy: current.Dot, LostAt: incoming.Stamp, KeptAt: current.Stamp,
+		LostBy: incoming.Dot, KeptBy: current.Dot, LostAt: incoming.Timestamp, KeptAt: current.Timestamp,
 	}
 	if !incoming.Deleted {
 		c.Lost = rawJSON(incoming.Value)

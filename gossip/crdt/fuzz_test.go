@@ -71,7 +71,7 @@ func FuzzMeta(f *testing.F) {
 	}
 	held := samples[len(samples)-1]
 	f.Fuzz(func(t *testing.T, meta, value []byte, deleted bool) {
-		r := &Record{Key: held.Key, Dot: Dot{9, 9}, Stamp: 1 << 50, UID: "u", APIVersion: "v1", Meta: meta, Value: value, Deleted: deleted}
+		r := &Record{Key: held.Key, Dot: Dot{9, 9}, Timestamp: 1 << 50, UID: "u", APIVersion: "v1", Meta: meta, Value: value, Deleted: deleted}
 		if deleted {
 			r.Value = nil
 		}
@@ -102,7 +102,7 @@ func FuzzMeta(f *testing.F) {
 			t.Fatal("a merge changed its argument")
 		}
 		next := Put(r, r.Key, held.Value, Dot{9, 10}, 1, DescribeChange(r.Value, held.Value, newAnyKind()))
-		if err := next.Valid(); err != nil || next.Stamp <= r.Stamp {
+		if err := next.Valid(); err != nil || next.Timestamp <= r.Timestamp {
 			t.Fatalf("a put is not valid: %v", err)
 		}
 	})

@@ -2,15 +2,15 @@ package crdt
 
 import "bytes"
 
-// Born returns the timestamp at which the visible incarnation was created. For a deleted key it
+// CreatedAt returns the timestamp at which the visible incarnation was created. For a deleted key it
 // returns the timestamp of the delete.
-func (r *Record) Born() Stamp {
+func (r *Record) CreatedAt() Timestamp {
 	if len(r.Meta) == 0 || r.Deleted {
-		return r.Stamp
+		return r.Timestamp
 	}
 	s, err := decodeState(r)
 	if err != nil || s.visible < 0 {
-		return r.Stamp
+		return r.Timestamp
 	}
 	return s.incarnations[s.visible].created.stamp
 }
@@ -49,15 +49,15 @@ func (r *Record) content() []byte {
 }
 
 // Latest returns the highest timestamp in the state.
-func (r *Record) Latest() Stamp {
+func (r *Record) Latest() Timestamp {
 	if len(r.Meta) == 0 {
-		return r.Stamp
+		return r.Timestamp
 	}
 	s, err := decodeState(r)
 	if err != nil {
-		return r.Stamp
+		return r.Timestamp
 	}
-	return max(r.Stamp, s.maxStamp())
+	return max(r.Timestamp, s.maxStamp())
 }
 
 // forgottenDelete is a placeholder origin for the unknown delete of a tombstone that was already
@@ -73,7 +73,7 @@ const forgottenDelete Origin = 1<<64 - 1
 // Merge the result with incoming; do not store it. If current is nil, seen must not be empty.
 func Recall(current, incoming *Record, seen Vector) *Record {
 	s := &state{visible: -1}
-	out := Record{Key: incoming.Key, Stamp: 1}
+	out := Record{Key: incoming.Key, Timestamp: 1}
 	if current != nil {
 		out = *current
 		if d, err := decodeState(current); err == nil {
@@ -101,8 +101,8 @@ func Recall(current, incoming *Record, seen Vector) *Record {
 	return &out
 }
 
-// Births returns the dot of the create of each incarnation, including hidden ones.
-func (r *Record) Births() []Dot {
+// Creates returns the dot of the create of each incarnation, including hidden ones.
+func (r *Record) Creates() []Dot {
 	s, err := decodeState(r)
 	if err != nil {
 		return nil

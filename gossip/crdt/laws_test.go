@@ -49,7 +49,7 @@ func histories(t *testing.T, usual int) int {
 type peer struct {
 	origin Origin
 	seq    uint64
-	skew   Stamp
+	skew   Timestamp
 	schema Schema
 	held   *Record
 }
@@ -63,7 +63,7 @@ func (p *peer) next() Dot {
 type world struct {
 	t      testing.TB
 	rng    *rand.Rand
-	now    Stamp
+	now    Timestamp
 	seed   []byte
 	peers  []*peer
 	states []*Record
@@ -72,7 +72,7 @@ type world struct {
 func newWorld(t testing.TB, rng *rand.Rand, seed []byte, schemas ...Schema) *world {
 	w := &world{t: t, rng: rng, now: 1 << 40, seed: seed}
 	for i, s := range schemas {
-		w.peers = append(w.peers, &peer{origin: Origin(i + 1), skew: Stamp(rng.IntN(3)) * 5, schema: s})
+		w.peers = append(w.peers, &peer{origin: Origin(i + 1), skew: Timestamp(rng.IntN(3)) * 5, schema: s})
 	}
 	if rng.IntN(3) == 0 {
 		// Every replica creates the object with the same UID.
@@ -121,7 +121,7 @@ func (w *world) put(p *peer, value []byte) {
 	if w.rng.IntN(20) == 0 {
 		ch = Change{}
 	}
-	w.now += Stamp(w.rng.IntN(3))
+	w.now += Timestamp(w.rng.IntN(3))
 	w.keep(p, Put(p.held, []byte("k"), value, p.next(), w.now+p.skew, ch))
 	if got := p.held.Value; !bytes.Equal(got, value) {
 		w.t.Fatalf("put kept %s of %s", got, value)
@@ -129,7 +129,7 @@ func (w *world) put(p *peer, value []byte) {
 }
 
 func (w *world) delete(p *peer) {
-	w.now += Stamp(w.rng.IntN(3))
+	w.now += Timestamp(w.rng.IntN(3))
 	w.keep(p, Delete(p.held, []byte("k"), p.next(), w.now+p.skew))
 }
 

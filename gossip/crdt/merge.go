@@ -63,7 +63,7 @@ func Merge(current, incoming *Record) (*Record, Outcome, []Conflict, error) {
 		return incoming, Replaced, nil, nil
 	}
 	s, conflicts := join(current.Key, a, b)
-	r := &Record{Key: current.Key, Dot: incoming.Dot, Stamp: incoming.Stamp, Unknown: incoming.Unknown}
+	r := &Record{Key: current.Key, Dot: incoming.Dot, Timestamp: incoming.Timestamp, Unknown: incoming.Unknown}
 	s.fillRecord(r)
 	return r, Merged, conflicts, nil
 }

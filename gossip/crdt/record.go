@@ -19,8 +19,8 @@ type Record struct {
 	Value   []byte // the value after the change; empty for a delete
 	Deleted bool
 
-	Dot   Dot
-	Stamp Stamp
+	Dot       Dot
+	Timestamp Timestamp
 
 	Create  Revision // revision at which this incarnation was created
 	Mod     Revision // revision of this change
@@ -90,7 +90,7 @@ func (r *Record) valid() error {
 		return errors.New("no key")
 	case r.Dot.IsZero():
 		return errors.New("no dot")
-	case r.Stamp == 0:
+	case r.Timestamp == 0:
 		return errors.New("no timestamp")
 	case r.Deleted && len(r.Value) > 0:
 		return errors.New("a delete carries a value")

@@ -74,7 +74,7 @@ type script struct {
 	t            testing.TB
 	objects      map[string][]byte
 	newer, older Schema
-	now          Stamp
+	now          Timestamp
 	peers        map[string]*peer
 	out          strings.Builder
 }

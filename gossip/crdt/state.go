@@ -7,7 +7,7 @@ import (
 
 // tag is a dot with its timestamp. Tags order writes; the zero tag comes first.
 type tag struct {
-	stamp Stamp
+	stamp Timestamp
 	dot   Dot
 }
 
@@ -108,7 +108,7 @@ func (s *state) appendMeta(b []byte, r *Record) []byte {
 		flags |= metaJoined
 	}
 	plain := len(s.incarnations) == 0 && r.Deleted ||
-		len(s.incarnations) == 1 && !r.Deleted && s.incarnations[0].fresh() && s.incarnations[0].created == tag{r.Stamp, r.Dot} &&
+		len(s.incarnations) == 1 && !r.Deleted && s.incarnations[0].fresh() && s.incarnations[0].created == tag{r.Timestamp, r.Dot} &&
 			(!s.joined || own.Includes(s.incarnations[0].seen))
 	if !plain {
 		flags |= metaIncarnations
@@ -219,7 +219,7 @@ func (r *reader) tag() tag {
 
 // anyTag reads a tag that may be a constant one.
 func (r *reader) anyTag() tag {
-	t := tag{dot: Dot{Origin: Origin(r.uint64()), Seq: r.uvarint()}, stamp: Stamp(r.uint64())}
+	t := tag{dot: Dot{Origin: Origin(r.uint64()), Seq: r.uvarint()}, stamp: Timestamp(r.uint64())}
 	if r.err == nil && (t.dot.Origin == 0 || t.dot.Seq == 0) {
 		r.fail("empty dot")
 	}
@@ -259,7 +259,7 @@ func decodeState(r *Record) (*state, error) {
 	case flags&metaIncarnations != 0:
 		in.incarnations(s, r)
 	case !r.Deleted:
-		l := newIncarnation(tag{r.Stamp, r.Dot}, r.UID, r.APIVersion, r.Value)
+		l := newIncarnation(tag{r.Timestamp, r.Dot}, r.UID, r.APIVersion, r.Value)
 		if l.seen = s.seen; s.joined {
 			l.seen = Vector{r.Dot.Origin: r.Dot.Seq}
 		}
@@ -334,8 +334,8 @@ func (r *reader) incarnation(s *state) *incarnation {
 }
 
 // maxStamp returns the highest timestamp in the state.
-func (s *state) maxStamp() Stamp {
-	var h Stamp
+func (s *state) maxStamp() Timestamp {
+	var h Timestamp
 	for _, l := range s.incarnations {
 		h = max(h, l.created.stamp)
 		l.writers.each(func(t *tag) { h = max(h, t.stamp) })

@@ -7,7 +7,7 @@ import "slices"
 // raises stamp above all timestamps in current, and deletes hidden incarnations.
 //
 // The caller fills in revisions, version and lease.
-func Put(current *Record, key, value []byte, dot Dot, stamp Stamp, ch Change) *Record {
+func Put(current *Record, key, value []byte, dot Dot, stamp Timestamp, ch Change) *Record {
 	s, stamp := nextState(current, dot, stamp)
 	if ch.isZero() {
 		var old []byte
@@ -32,7 +32,7 @@ func Put(current *Record, key, value []byte, dot Dot, stamp Stamp, ch Change) *R
 	}
 	next.seen = s.seen
 	s.incarnations, s.visible, s.joined = []*incarnation{next}, 0, false
-	r := &Record{Key: key, Dot: dot, Stamp: stamp}
+	r := &Record{Key: key, Dot: dot, Timestamp: stamp}
 	s.fillRecord(r)
 	return r
 }
@@ -63,18 +63,18 @@ func (l *incarnation) write(next *incarnation, ch Change) *incarnation {
 
 // Delete returns the record for a local delete of key. current is the key's record, or nil if the
 // key was never written. All incarnations of the key are deleted.
-func Delete(current *Record, key []byte, dot Dot, stamp Stamp) *Record {
+func Delete(current *Record, key []byte, dot Dot, stamp Timestamp) *Record {
 	s, stamp := nextState(current, dot, stamp)
 	s.markDeleted(s.incarnations, nil)
 	s.incarnations, s.visible, s.joined = nil, -1, false
-	r := &Record{Key: key, Dot: dot, Stamp: stamp}
+	r := &Record{Key: key, Dot: dot, Timestamp: stamp}
 	s.fillRecord(r)
 	return r
 }
 
 // nextState returns the state of current with dot added to its version vector, and the timestamp
 // for that change.
-func nextState(current *Record, dot Dot, stamp Stamp) (*state, Stamp) {
+func nextState(current *Record, dot Dot, stamp Timestamp) (*state, Timestamp) {
 	if current == nil {
 		return &state{seen: Vector{dot.Origin: dot.Seq}, visible: -1}, max(stamp, 1)
 	}
@@ -83,10 +83,10 @@ func nextState(current *Record, dot Dot, stamp Stamp) (*state, Stamp) {
 		// Records are validated on arrival, so this should not happen. Keep the visible value.
 		s = &state{seen: Vector{current.Dot.Origin: current.Dot.Seq}, visible: -1}
 		if !current.Deleted {
-			s.visible, s.incarnations = 0, []*incarnation{newIncarnation(tag{current.Stamp, current.Dot}, current.UID, current.APIVersion, current.Value)}
+			s.visible, s.incarnations = 0, []*incarnation{newIncarnation(tag{current.Timestamp, current.Dot}, current.UID, current.APIVersion, current.Value)}
 			s.incarnations[0].seen = s.seen
 		}
 	}
 	s.seen.Note(dot)
-	return s, max(stamp, current.Stamp+1, s.maxStamp()+1)
+	return s, max(stamp, current.Timestamp+1, s.maxStamp()+1)
 }

@@ -111,8 +111,8 @@ func (q *Acks) attach(name string) (detach func()) {
 	}
 }
 
-// Judge sets which peers are live.
-func (q *Acks) Judge(live map[string]bool) {
+// SetLive sets which peers are live.
+func (q *Acks) SetLive(live map[string]bool) {
 	q.mu.Lock()
 	for name, p := range q.peers {
 		p.live = live[name]

@@ -20,11 +20,11 @@ func TestAcks(t *testing.T) {
 	if !released[2] || released[3] {
 		t.Errorf("after an ack of 2: %v", released)
 	}
-	q.Judge(map[string]bool{"p": false})
+	q.SetLive(map[string]bool{"p": false})
 	if !released[3] {
 		t.Error("a writer waits for a peer that is not live")
 	}
-	q.Judge(map[string]bool{"p": true})
+	q.SetLive(map[string]bool{"p": true})
 	hold(4)
 	q.expire(time.Now().Add(2 * time.Hour))
 	if !released[4] {

@@ -57,9 +57,9 @@ type Tail interface {
 
 // Members decides from which members this node merges changes.
 type Members interface {
-	// Takes reports whether this node merges the changes of a member. The channel is closed when
+	// MergesFrom reports whether this node merges the changes of a member. The channel is closed when
 	// the answer may have changed.
-	Takes(name string) (bool, <-chan struct{})
+	MergesFrom(name string) (bool, <-chan struct{})
 	// Stale reports whether a newer term has replaced the member's term without that member. If so,
 	// any of the member's own writes that this node lacks were never confirmed to a client.
 	Stale(ctx context.Context, name string) (bool, error)
@@ -111,8 +111,8 @@ func Distance(have, v crdt.Vector) uint64 {
 	return n
 }
 
-// News returns the entries of v that are newer than those in known.
-func News(known, v crdt.Vector) crdt.Vector {
+// Newer returns the entries of v that are newer than those in known.
+func Newer(known, v crdt.Vector) crdt.Vector {
 	news := crdt.Vector{}
 	for o, seq := range v {
 		if known[o] < seq {

@@ -87,7 +87,7 @@ func (in *Inbound) Receive(ctx context.Context, k wire.Kind, body []byte) error 
 // transferred only once. Call done when this stream has caught up or is stalled.
 func (in *Inbound) begin(ctx context.Context, goal crdt.Vector) (done func(), err error) {
 	for {
-		takes, changed := in.x.members.Takes(in.peer.Name)
+		takes, changed := in.x.members.MergesFrom(in.peer.Name)
 		if takes {
 			break
 		}
@@ -117,7 +117,7 @@ func (in *Inbound) begin(ctx context.Context, goal crdt.Vector) (done func(), er
 // shows whether the peer is alive.
 func (in *Inbound) untilCopied(ctx context.Context) error {
 	for {
-		takes, changed := in.x.members.Takes(in.peer.Name)
+		takes, changed := in.x.members.MergesFrom(in.peer.Name)
 		if !takes {
 			return &ApplyError{ErrCopied}
 		}
@@ -237,7 +237,7 @@ func (in *Inbound) acknowledge() error {
 	in.mu.Lock()
 	m := ack{Batches: in.batches, Revision: in.upTo}
 	in.mu.Unlock()
-	news := News(in.reported, in.x.store.Vector())
+	news := Newer(in.reported, in.x.store.Vector())
 	if in.reported != nil && len(news) == 0 && m.Batches == in.last.Batches && m.Revision == in.last.Revision {
 		return nil
 	}

@@ -139,13 +139,13 @@ func (out *Outbound) sendFrame(ctx context.Context, frame store.Frame) error {
 		rest = rest[n:]
 		if p.Last {
 			p.Revision = frame.Revision
-			p.Vector = News(out.reported, frame.Vector)
+			p.Vector = Newer(out.reported, frame.Vector)
 			if out.reported == nil {
 				out.reported = crdt.Vector{}
 			}
 			out.reported.Join(p.Vector)
 		}
-		if err := out.sendBatch(ctx, &p, frame.Cut); err != nil || p.Last {
+		if err := out.sendBatch(ctx, &p, frame.PartialSnapshot); err != nil || p.Last {
 			return err
 		}
 	}

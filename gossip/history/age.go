@@ -8,7 +8,7 @@ import (
 
 // age orders members by start time. The oldest member leads.
 type age struct {
-	startTime crdt.Stamp
+	startTime crdt.Timestamp
 	name      string // breaks ties
 }
 
@@ -19,6 +19,6 @@ func (a age) compare(b age) int {
 // before reports whether a has run for longer than b.
 func (a age) before(b age) bool { return a.compare(b) < 0 }
 
-func (m *Member) age() age  { return age{m.Birth, m.Name} }
-func (s *status) age() age  { return age{s.Birth, s.Name} }
-func (m *promise) age() age { return age{m.Birth, m.Name} }
+func (m *Member) age() age  { return age{m.StartTime, m.Name} }
+func (s *status) age() age  { return age{s.StartTime, s.Name} }
+func (m *promise) age() age { return age{m.StartTime, m.Name} }

@@ -245,7 +245,7 @@ func (h *History) execute(ctx context.Context, c *call) *result {
 		r.Err = fmt.Errorf("%w: the call was forwarded %d times", store.ErrNoLeader, c.Hops)
 		return r
 	}
-	here := h.cfg.Store.Here()
+	here := h.cfg.Store.Local()
 	switch c.Kind {
 	case callTxn:
 		r.Txn, r.Err = here.Txn(ctx, c.Txn)

@@ -78,7 +78,7 @@ func (h *History) runElection(ctx context.Context, self Member, voters []Member)
 	me := term.Member{Self: self.Number, Promised: h.cfg.Store.Promised(), Role: term.Candidate, Members: []crdt.NodeNumber{self.Number}}
 	id := me.Next([]term.Peer{later})
 	asked := time.Now()
-	answers := h.askAll(ctx, voters, msgPromise, &promise{ID: id, Name: self.Name, Birth: self.Birth})
+	answers := h.askAll(ctx, voters, msgPromise, &promise{ID: id, Name: self.Name, StartTime: self.StartTime})
 	peers := make([]term.Peer, 0, len(answers))
 	for _, s := range answers {
 		peers = append(peers, term.Peer{Number: s.Number, Promised: s.Promised})

@@ -83,12 +83,12 @@ func (r *reader) position() store.Position {
 func (w *writer) start(s store.Start) {
 	w.terms(s.Terms)
 	w.Int(s.From)
-	w.Bool(s.Whole)
+	w.Bool(s.Snapshot)
 	w.Vector(s.Vector)
 }
 
 func (r *reader) start() store.Start {
-	return store.Start{Terms: r.terms(), From: r.Int(), Whole: r.Bool(), Vector: r.Vector()}
+	return store.Start{Terms: r.terms(), From: r.Int(), Snapshot: r.Bool(), Vector: r.Vector()}
 }
 
 func (w *writer) segment(s *store.Segment) {

@@ -40,7 +40,7 @@ func someResult() *result {
 }
 
 func someSegment() *store.Segment {
-	r := &crdt.Record{Key: []byte("k"), Value: []byte("v"), Dot: crdt.Dot{Origin: 7, Seq: 9}, Stamp: 5, Create: 1, Mod: 2, Version: 2}
+	r := &crdt.Record{Key: []byte("k"), Value: []byte("v"), Dot: crdt.Dot{Origin: 7, Seq: 9}, Timestamp: 5, Create: 1, Mod: 2, Version: 2}
 	return &store.Segment{
 		Records: []*crdt.Record{r}, Revision: 2, Vector: crdt.Vector{7: 9}, Floor: 1,
 		Terms: somePosition().Terms, Forgotten: crdt.Vector{7: 1}, LastForgotten: 1,
@@ -56,15 +56,15 @@ func TestMessagesRoundTrip(t *testing.T) {
 		}
 	}
 	s := &status{
-		Name: "n1", Number: 3, Birth: 5, Role: term.Leader, Solo: true, Term: term.ID{Number: 3, Leader: 2}, Leader: "n1", Direct: true,
+		Name: "n1", Number: 3, StartTime: 5, Role: term.Leader, Solo: true, Term: term.ID{Number: 3, Leader: 2}, Leader: "n1", Direct: true,
 		Promised: term.ID{Number: 4, Leader: 9}, Refused: true, At: somePosition(), Shown: 4, Fit: true,
 	}
 	check("a status", s, func() (any, error) { return decodeStatus(s.append(nil)) })
-	p := promise{ID: term.ID{Number: 3, Leader: 2}, Name: "n1", Birth: 5}
+	p := promise{ID: term.ID{Number: 3, Leader: 2}, Name: "n1", StartTime: 5}
 	check("a promise", p, func() (any, error) { return decodePromise(p.append(nil)) })
 	c := copyRequest{At: somePosition(), Any: true, Promised: term.ID{Number: 3, Leader: 2}}
 	check("a request", c, func() (any, error) { return decodeCopyRequest(c.append(nil)) })
-	m := startMessage{Term: term.ID{Number: 3, Leader: 2}, Leader: "n1", Direct: true, Start: store.Start{Terms: somePosition().Terms, From: 4, Whole: true}}
+	m := startMessage{Term: term.ID{Number: 3, Leader: 2}, Leader: "n1", Direct: true, Start: store.Start{Terms: somePosition().Terms, From: 4, Snapshot: true}}
 	check("a start", m, func() (any, error) { return decodeStart(m.append(nil)) })
 	check("a call", someCall(), func() (any, error) { return decodeCall(someCall().append(nil)) })
 	check("a result", someResult(), func() (any, error) { return decodeResult(someResult().append(nil)) })

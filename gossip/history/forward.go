@@ -56,7 +56,7 @@ func (h *History) awaitVisible(ctx context.Context, revision int64) error {
 	if err := h.cfg.Store.Await(ctx, revision); err != nil {
 		return err
 	}
-	if holds, shared := h.cfg.Store.Holds(revision); shared && !holds {
+	if holds, shared := h.cfg.Store.InSharedHistory(revision); shared && !holds {
 		return store.ErrUnknownOutcome
 	}
 	return nil

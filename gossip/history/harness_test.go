@@ -103,7 +103,7 @@ type node struct {
 	name      string
 	number    crdt.NodeNumber
 	fs        *vfs.MemFS
-	startTime crdt.Stamp
+	startTime crdt.Timestamp
 	store     *store.Store
 	h         *History
 	listen    net.Listener
@@ -173,7 +173,7 @@ func (c *cluster) members(self *node) []Member {
 	defer c.mu.Unlock()
 	var out []Member
 	for _, n := range c.nodes {
-		out = append(out, Member{Name: n.name, Number: n.number, Birth: n.startTime, Alive: n.up && c.reaches(self, n), Self: n == self, Able: true})
+		out = append(out, Member{Name: n.name, Number: n.number, StartTime: n.startTime, Alive: n.up && c.reaches(self, n), Self: n == self, SharesHistory: true})
 	}
 	return out
 }
@@ -198,16 +198,16 @@ func (n *node) start() {
 		n.t.Fatal(err)
 	}
 	n.c.mu.Lock()
-	n.startTime, n.up = crdt.StampAt(time.Now()), true
+	n.startTime, n.up = crdt.TimestampAt(time.Now()), true
 	n.c.mu.Unlock()
 	n.h = New(Config{
 		Name: n.name, Store: n.store, Members: func() []Member { return n.c.members(n) }, Dial: n.dial, Log: log,
 		CountAsYoungest: func() {
 			n.c.mu.Lock()
-			n.startTime = crdt.StampAt(time.Now())
+			n.startTime = crdt.TimestampAt(time.Now())
 			n.c.mu.Unlock()
 		},
-		Lease: 600 * time.Millisecond, Pulse: 100 * time.Millisecond,
+		Lease: 600 * time.Millisecond, Heartbeat: 100 * time.Millisecond,
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	storeCtx, cancelStore := context.WithCancel(context.Background())
@@ -298,7 +298,7 @@ func (n *node) merge(ctx context.Context) {
 			return
 		}
 		for _, m := range n.c.members(n) {
-			if !m.Self && m.Alive && n.h.Takes(m.Name) {
+			if !m.Self && m.Alive && n.h.MergesFrom(m.Name) {
 				n.mergeFrom(ctx, n.c.find(m.Name))
 			}
 		}

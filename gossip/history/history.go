@@ -25,12 +25,12 @@ const (
 
 // Member is a member of the cluster, as reported by the membership protocol.
 type Member struct {
-	Name   string
-	Number crdt.NodeNumber
-	Birth  crdt.Stamp
-	Alive  bool
-	Self   bool
-	Able   bool // its version supports the shared history
+	Name          string
+	Number        crdt.NodeNumber
+	StartTime     crdt.Timestamp
+	Alive         bool
+	Self          bool
+	SharesHistory bool // its version supports the shared history
 }
 
 // Config configures a [History].
@@ -47,9 +47,9 @@ type Config struct {
 	Log             *slog.Logger
 
 	// Lease is how long a leader may confirm writes without hearing from a member, and how long
-	// that member makes no promise to other candidates. Pulse is the heartbeat interval of an idle
+	// that member makes no promise to other candidates. Heartbeat is the heartbeat interval of an idle
 	// leader.
-	Lease, Pulse time.Duration
+	Lease, Heartbeat time.Duration
 }
 
 // History runs the shared-history protocol on this node.
@@ -128,7 +128,7 @@ func (h *History) Run(ctx context.Context) error {
 	h.mu.Lock()
 	h.ran = time.Now() // waiting for the membership before Run is not a pause
 	h.mu.Unlock()
-	tick := time.NewTicker(h.cfg.Pulse / 4)
+	tick := time.NewTicker(h.cfg.Heartbeat / 4)
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		if !h.step(ctx) {
@@ -152,7 +152,7 @@ func (h *History) self() Member {
 			return m
 		}
 	}
-	return Member{Name: h.cfg.Name, Self: true, Alive: true, Able: true}
+	return Member{Name: h.cfg.Name, Self: true, Alive: true, SharesHistory: true}
 }
 
 // others returns the other live members that support the shared history, oldest first. It also
@@ -163,7 +163,7 @@ func (h *History) others() (able []Member, older bool) {
 	for _, m := range h.cfg.Members() {
 		switch {
 		case m.Self || !m.Alive && !justResumed:
-		case m.Able:
+		case m.SharesHistory:
 			able = append(able, m)
 		default:
 			older = true
@@ -207,11 +207,11 @@ func (h *History) Upstream() (name string, changed <-chan struct{}) {
 // status returns this node's answer to a query.
 func (h *History) status() *status {
 	self := h.self()
-	at, fit := h.cfg.Store.Position(), h.cfg.Store.Fit(h.cfg.Lease)
+	at, fit := h.cfg.Store.Position(), h.cfg.Store.CheckCanLead(h.cfg.Lease)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s := &status{
-		Name: h.cfg.Name, Number: self.Number, Birth: self.Birth, Role: h.role, Solo: h.solo, Term: h.term, Leader: h.leader,
+		Name: h.cfg.Name, Number: self.Number, StartTime: self.StartTime, Role: h.role, Solo: h.solo, Term: h.term, Leader: h.leader,
 		Direct: h.leader != "" && h.upstream == h.leader, Promised: h.cfg.Store.Promised(),
 		At: at, Shown: h.cfg.Store.Revision(), Fit: fit == nil,
 	}
@@ -241,9 +241,9 @@ func (h *History) Solo() bool {
 	return h.solo
 }
 
-// Takes reports whether this node merges the changes of a member. A leader does so if the member is
+// MergesFrom reports whether this node merges the changes of a member. A leader does so if the member is
 // not its follower, unless the leader is about to join another side.
-func (h *History) Takes(name string) bool {
+func (h *History) MergesFrom(name string) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.solo {
@@ -256,7 +256,7 @@ func (h *History) Takes(name string) bool {
 // LeftBehind queries a member and reports whether it is still in a term that this node's history
 // has replaced. If so, the writes that only this member has were never confirmed.
 func (h *History) LeftBehind(ctx context.Context, name string) (bool, error) {
-	if !slices.ContainsFunc(h.cfg.Members(), func(m Member) bool { return m.Name == name && m.Able }) {
+	if !slices.ContainsFunc(h.cfg.Members(), func(m Member) bool { return m.Name == name && m.SharesHistory }) {
 		return false, nil
 	}
 	s, err := h.ask(ctx, name, msgStatus, emptyBody{})
@@ -306,7 +306,7 @@ func (h *History) stepDown(ctx context.Context, wait time.Duration) {
 	h.cfg.Store.Resign()
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	err := h.cfg.Store.Settle(ctx)
+	err := h.cfg.Store.Flush(ctx)
 	if err == nil {
 		err = h.cfg.Store.Await(ctx, h.cfg.Store.Position().Revision)
 	}

@@ -50,7 +50,7 @@ func increment(n *node, key string) (bool, error) {
 // await waits until n more revisions are visible in a store.
 func await(s *store.Store, n int) {
 	for range n {
-		<-s.Shown()
+		<-s.Changed()
 	}
 }
 

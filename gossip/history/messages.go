@@ -29,26 +29,26 @@ const (
 
 // status is a member's description of itself.
 type status struct {
-	Name     string
-	Number   crdt.NodeNumber
-	Birth    crdt.Stamp
-	Role     term.Role
-	Solo     bool    // it is in no term yet and assigns its own revisions
-	Term     term.ID // the term that it leads or follows
-	Leader   string  // leader of Term; empty while there is none
-	Direct   bool    // it follows the leader, not another follower
-	Promised term.ID
-	Refused  bool // it refused the requested promise, for example because its leader is alive
-	At       store.Position
-	Shown    int64 // the newest revision visible to its readers
-	Fit      bool  // its disk accepts writes
+	Name      string
+	Number    crdt.NodeNumber
+	StartTime crdt.Timestamp
+	Role      term.Role
+	Solo      bool    // it is in no term yet and assigns its own revisions
+	Term      term.ID // the term that it leads or follows
+	Leader    string  // leader of Term; empty while there is none
+	Direct    bool    // it follows the leader, not another follower
+	Promised  term.ID
+	Refused   bool // it refused the requested promise, for example because its leader is alive
+	At        store.Position
+	Shown     int64 // the newest revision visible to its readers
+	Fit       bool  // its disk accepts writes
 }
 
 func (s *status) append(b []byte) []byte {
 	w := appendTo(b)
 	w.Text(s.Name)
 	w.Uint(uint64(s.Number))
-	w.Uint(uint64(s.Birth))
+	w.Uint(uint64(s.StartTime))
 	w.Uint(uint64(s.Role)) //nolint:gosec // small
 	w.Bool(s.Solo)
 	w.term(s.Term)
@@ -65,7 +65,7 @@ func (s *status) append(b []byte) []byte {
 func decodeStatus(b []byte) (*status, error) {
 	r := readFrom(b)
 	s := &status{
-		Name: r.Text(), Number: crdt.NodeNumber(min(r.Uint(), math.MaxUint16)), Birth: crdt.Stamp(r.Uint()), Role: term.Role(min(r.Uint(), uint64(term.Leader))), //nolint:gosec // bounded
+		Name: r.Text(), Number: crdt.NodeNumber(min(r.Uint(), math.MaxUint16)), StartTime: crdt.Timestamp(r.Uint()), Role: term.Role(min(r.Uint(), uint64(term.Leader))), //nolint:gosec // bounded
 		Solo: r.Bool(), Term: r.term(), Leader: r.Text(), Direct: r.Bool(), Promised: r.term(), Refused: r.Bool(),
 		At: r.position(), Shown: r.Int(), Fit: r.Bool(),
 	}
@@ -74,22 +74,22 @@ func decodeStatus(b []byte) (*status, error) {
 
 // promise asks a member not to follow any term before ID.
 type promise struct {
-	ID    term.ID
-	Name  string
-	Birth crdt.Stamp // start time of the candidate
+	ID        term.ID
+	Name      string
+	StartTime crdt.Timestamp // start time of the candidate
 }
 
 func (m *promise) append(b []byte) []byte {
 	w := appendTo(b)
 	w.term(m.ID)
 	w.Text(m.Name)
-	w.Uint(uint64(m.Birth))
+	w.Uint(uint64(m.StartTime))
 	return w.B
 }
 
 func decodePromise(b []byte) (promise, error) {
 	r := readFrom(b)
-	m := promise{ID: r.term(), Name: r.Text(), Birth: crdt.Stamp(r.Uint())}
+	m := promise{ID: r.term(), Name: r.Text(), StartTime: crdt.Timestamp(r.Uint())}
 	return m, r.End()
 }
 

@@ -33,7 +33,7 @@ func TestLeaderResumesAfterPause(t *testing.T) {
 	leader.h.ran = leader.h.ran.Add(-time.Hour)
 	leader.h.mu.Unlock()
 	late := store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: []byte("/k"), Value: []byte("late")}}}
-	if _, err := leader.store.Here().Txn(t.Context(), late); !errors.Is(err, store.ErrFollower) {
+	if _, err := leader.store.Local().Txn(t.Context(), late); !errors.Is(err, store.ErrFollower) {
 		t.Errorf("it writes before it has heard of anybody: %v", err)
 	}
 	eventually(t, "the others go on", func() bool {

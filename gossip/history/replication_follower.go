@@ -56,7 +56,7 @@ func (h *History) copyFrom(ctx context.Context, name string, until int64) error 
 		return fmt.Errorf("copy from %s: %w", name, err)
 	}
 	h.setNeedSnapshot(false) // an interrupted snapshot is resumed where needed
-	if !c.first.Start.Whole {
+	if !c.first.Start.Snapshot {
 		c.durable.Store(c.first.Start.From)
 	}
 	if until == 0 {
@@ -99,7 +99,7 @@ func (h *History) openCopy(ctx context.Context, name string, until int64) (*repl
 		history: h, conn: conn, in: bufio.NewReaderSize(&wire.Conn{Conn: conn, Silence: h.cfg.Lease}, 256<<10), out: newOutbox(conn), until: until,
 		segments: make(chan store.Segment, segmentsAhead),
 	}
-	_, c.before = h.cfg.Store.Shows()
+	_, c.before = h.cfg.Store.RevisionAndDigest()
 	if err := c.begin(dialCtx); err != nil {
 		return nil, errors.Join(fmt.Errorf("copy from %s: %w", name, err), conn.Close())
 	}
@@ -218,8 +218,8 @@ func (c *replication) read(ctx context.Context) error {
 // revision. It ignores the old state that stays visible during a snapshot. It reports true only
 // once per term, because another snapshot may not help.
 func (c *replication) differs(m heartbeat) bool {
-	revision, digest := c.history.cfg.Store.Shows()
-	if revision != m.Confirmed || digest == m.Digest || c.first.Start.Whole && digest == c.before {
+	revision, digest := c.history.cfg.Store.RevisionAndDigest()
+	if revision != m.Confirmed || digest == m.Digest || c.first.Start.Snapshot && digest == c.before {
 		return false
 	}
 	h := c.history

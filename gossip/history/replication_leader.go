@@ -223,15 +223,15 @@ func (m segmentMessage) append(b []byte) []byte {
 // sendHeartbeats sends the confirmed revision whenever it advances, and at least every
 // [Config.Pulse]. It stops when this node loses its leader, unless the receiver is a candidate.
 func (h *History) sendHeartbeats(ctx context.Context, out *outbox, candidate bool) error {
-	tick := time.NewTicker(h.cfg.Pulse)
+	tick := time.NewTicker(h.cfg.Heartbeat)
 	defer tick.Stop()
 	for {
-		more := h.cfg.Store.Shown()
+		more := h.cfg.Store.Changed()
 		if !candidate && !h.alive() {
 			return &refusal{Code: reasonNoLeader, Text: "this member has lost its leader"}
 		}
 		m := &heartbeat{Sent: int64(time.Since(h.started))}
-		m.Confirmed, m.Digest = h.cfg.Store.Shows()
+		m.Confirmed, m.Digest = h.cfg.Store.RevisionAndDigest()
 		if err := out.send(ctx, msgHeartbeat, m); err != nil {
 			return err
 		}

@@ -41,7 +41,7 @@ func (h *History) stepSolo(ctx context.Context) bool {
 	h.mu.Lock()
 	h.merging = older
 	h.mu.Unlock()
-	every := h.cfg.Pulse
+	every := h.cfg.Heartbeat
 	if older {
 		every = h.cfg.Lease
 	}
@@ -146,7 +146,7 @@ func (h *History) stepLeader(ctx context.Context) bool {
 // resignIfDiskFails gives up leadership if this node's disk blocks all writes and another member's
 // disk works.
 func (h *History) resignIfDiskFails(ctx context.Context, others []Member) bool {
-	why := h.cfg.Store.Fit(h.cfg.Lease)
+	why := h.cfg.Store.CheckCanLead(h.cfg.Lease)
 	if why == nil || !h.pollDue(h.cfg.Lease) {
 		return false
 	}
@@ -216,7 +216,7 @@ func (h *History) findOtherSides(ctx context.Context, others []Member) bool {
 		}
 	}
 	h.mu.Unlock()
-	if len(apart) > 0 && !h.pollDue(h.cfg.Pulse) {
+	if len(apart) > 0 && !h.pollDue(h.cfg.Heartbeat) {
 		return false
 	}
 	leader := h.otherLeader(h.askAll(ctx, apart[:min(len(apart), maxQueried)], msgStatus, emptyBody{}))
@@ -296,13 +296,13 @@ func (h *History) stepFollower(ctx context.Context) bool {
 		h.cfg.Log.Debug("replication stopped", "from", s.Name, "err", err)
 		if errors.Is(err, store.ErrNoSpace) {
 			select { // the disk will still be full on an immediate retry
-			case <-time.After(h.cfg.Pulse):
+			case <-time.After(h.cfg.Heartbeat):
 			case <-ctx.Done():
 			}
 		}
 		r, refused := errors.AsType[*refusal](err)
 		if !refused || r.Code != reasonFollowerAhead || s.Role == term.Leader {
-			return time.Since(began) > h.cfg.Pulse || refused && (r.Code == reasonTerm || r.Code == reasonResigned)
+			return time.Since(began) > h.cfg.Heartbeat || refused && (r.Code == reasonTerm || r.Code == reasonResigned)
 		}
 		// The leader is unreachable, so nobody will merge the changes that only this node has. This
 		// node forms a separate side.
@@ -334,7 +334,7 @@ func (h *History) stepFollower(ctx context.Context) bool {
 	if waited >= time.Duration(len(older))*2*h.cfg.Lease {
 		peers = nil
 	}
-	if h.cfg.Store.Fit(h.cfg.Lease) != nil && waited < 4*h.cfg.Lease && slices.ContainsFunc(answers, func(s *status) bool { return s.Fit }) {
+	if h.cfg.Store.CheckCanLead(h.cfg.Lease) != nil && waited < 4*h.cfg.Lease && slices.ContainsFunc(answers, func(s *status) bool { return s.Fit }) {
 		return false // let a member with a working disk campaign
 	}
 	if me := (term.Member{Self: self.Number, Promised: h.cfg.Store.Promised(), LeaderGone: true}); !me.Begins(peers) {

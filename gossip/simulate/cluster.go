@@ -78,7 +78,7 @@ func (n *Node) Start(seeds ...netip.AddrPort) error {
 		}
 	}
 	cfg := gossip.DefaultConfig()
-	cfg.Name, cfg.Number, cfg.Birth = n.Name, n.Number, crdt.StampAt(time.Now())
+	cfg.Name, cfg.Number, cfg.StartTime = n.Name, n.Number, crdt.TimestampAt(time.Now())
 	cfg.Cluster, cfg.Version = "simulated", "v1.0.0"
 	cfg.Bind, cfg.API = n.Addr, netip.AddrPortFrom(n.Addr.Addr(), 6443)
 	cfg.Identity = func() (*tls.Certificate, *x509.CertPool, error) { return nil, nil, errors.New("not in a simulation") }
@@ -96,7 +96,7 @@ func (n *Node) Start(seeds ...netip.AddrPort) error {
 		return err
 	}
 	if r, ok := n.Replica.(*Replica); ok {
-		r.Hold = agent.Hold
+		r.DelayReply = agent.AwaitPeerAck
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	n.Agent, n.cancel, n.done = agent, cancel, make(chan error, 1)
@@ -125,12 +125,12 @@ func (n *Node) Kill() error {
 
 // Crash simulates a power loss: the node's peers receive nothing more from it.
 func (n *Node) Crash() error {
-	n.cluster.Net.Dark(n.Addr.Addr())
+	n.cluster.Net.PowerOff(n.Addr.Addr())
 	return n.Stop()
 }
 
-// Light restores the node's power after Crash. Call Start next.
-func (n *Node) Light() { n.cluster.Net.Light(n.Addr.Addr()) }
+// PowerOn restores the node's power after Crash. Call Start next.
+func (n *Node) PowerOn() { n.cluster.Net.PowerOn(n.Addr.Addr()) }
 
 // StartAll starts the nodes in order, with the first node as the seed of the others.
 func (c *Cluster) StartAll() error {

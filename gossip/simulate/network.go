@@ -50,16 +50,16 @@ func NewNetwork(seed uint64) *Network {
 	}
 }
 
-// Far sets Latency and Jitter from now on.
-func (n *Network) Far(latency, jitter time.Duration) {
+// SetLatency sets Latency and Jitter from now on.
+func (n *Network) SetLatency(latency, jitter time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.Latency, n.Jitter = latency, jitter
 }
 
-// Cut partitions the network between the given addresses and all others. Packets across the
+// Partition partitions the network between the given addresses and all others. Packets across the
 // partition are dropped, and streams hang.
-func (n *Network) Cut(addrs ...netip.Addr) {
+func (n *Network) Partition(addrs ...netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.side)
@@ -84,16 +84,16 @@ func (n *Network) Heal() {
 	n.wakeAll()
 }
 
-// Dark takes a node off the network, like a power loss: its peers receive nothing, not even the end
+// PowerOff takes a node off the network, like a power loss: its peers receive nothing, not even the end
 // of its connections. [Network.Light] undoes it.
-func (n *Network) Dark(a netip.Addr) {
+func (n *Network) PowerOff(a netip.Addr) {
 	n.mu.Lock()
 	n.poweredOff[a] = true
 	n.mu.Unlock()
 }
 
-// Light reconnects a node after [Network.Dark].
-func (n *Network) Light(a netip.Addr) {
+// PowerOn reconnects a node after [Network.Dark].
+func (n *Network) PowerOn(a netip.Addr) {
 	n.mu.Lock()
 	delete(n.poweredOff, a)
 	n.mu.Unlock()

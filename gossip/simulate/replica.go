@@ -20,8 +20,8 @@ const frameBytes = 256 << 10
 // Replica is an in-memory gossip.Replica. It keeps the complete log and has none of the store's
 // other features. It uses the real merge.
 type Replica struct {
-	// Hold is called after a local write, as store.Config.Hold is.
-	Hold func(rev int64, release func())
+	// DelayReply is called after a local write, as store.Config.DelayReply is.
+	DelayReply func(rev int64, release func())
 
 	origin crdt.Origin
 
@@ -75,7 +75,7 @@ func (r *Replica) write(ctx context.Context, key string, value []byte, del bool)
 		r.mu.Unlock()
 		return nil
 	}
-	var stamp crdt.Stamp
+	var stamp crdt.Timestamp
 	r.clock, stamp = r.clock.Tick(time.Now())
 	r.seq++
 	dot := crdt.Dot{Origin: r.origin, Seq: r.seq}
@@ -91,11 +91,11 @@ func (r *Replica) write(ctx context.Context, key string, value []byte, del bool)
 	r.vector = v
 	rev := int64(len(r.log))
 	r.mu.Unlock()
-	if r.Hold == nil {
+	if r.DelayReply == nil {
 		return nil
 	}
 	done := make(chan struct{})
-	r.Hold(rev, func() { close(done) })
+	r.DelayReply(rev, func() { close(done) })
 	select {
 	case <-done:
 		return nil
@@ -126,7 +126,7 @@ func (r *Replica) Apply(_ context.Context, records []*crdt.Record, upTo crdt.Vec
 		if err != nil {
 			return fmt.Errorf("apply change: %w", err)
 		}
-		r.clock.High = max(r.clock.High, incoming.Stamp)
+		r.clock.High = max(r.clock.High, incoming.Timestamp)
 		if outcome != crdt.Kept {
 			own := *merged // copy, so that the message buffer is not retained
 			own.Key, own.Value, own.Meta = bytes.Clone(own.Key), bytes.Clone(own.Value), bytes.Clone(own.Meta)
@@ -181,11 +181,11 @@ func (r *Replica) Digest() string {
 // SetAway does nothing, because this replica never drops tombstones.
 func (r *Replica) SetAway(store.Away) {}
 
-// Beyond returns nil. It matters only for replicas that survive a restart.
-func (r *Replica) Beyond() crdt.Vector { return nil }
+// Uncovered returns nil. It matters only for replicas that survive a restart.
+func (r *Replica) Uncovered() crdt.Vector { return nil }
 
-// Trust does nothing, because each start has a new origin.
-func (r *Replica) Trust(context.Context) error { return nil }
+// KeepOrigin does nothing, because each start has a new origin.
+func (r *Replica) KeepOrigin(context.Context) error { return nil }
 
 // List returns the values below prefix.
 func (r *Replica) List(_ context.Context, prefix string) (map[string][]byte, error) {
@@ -304,7 +304,7 @@ func (t *tail) peek() (f store.Frame, left time.Duration, changed <-chan struct{
 	if next == len(r.log) {
 		f.Vector, f.Revision = r.vector, int64(len(r.log))
 	} else {
-		f.Cut = true // the version vector is unknown in the middle of the log
+		f.PartialSnapshot = true // the version vector is unknown in the middle of the log
 	}
 	return f, 0, r.changed
 }

@@ -203,9 +203,9 @@ func trouble(t *testing.T, c *simulate.Cluster, rng *rand.Rand, rounds int) int 
 	began := time.Now()
 	for range rounds {
 		n := c.Nodes[rng.IntN(len(c.Nodes))]
-		c.Net.Dark(n.Addr.Addr())
+		c.Net.PowerOff(n.Addr.Addr())
 		simulate.Pass(time.Duration(rng.Int64N(int64(700 * time.Millisecond))))
-		c.Net.Light(n.Addr.Addr())
+		c.Net.PowerOn(n.Addr.Addr())
 		simulate.Pass(time.Duration(rng.Int64N(int64(2 * time.Second))))
 		for range 20 {
 			o := c.Nodes[rng.IntN(len(c.Nodes))]

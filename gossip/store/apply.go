@@ -173,7 +173,7 @@ func otherIncarnation(alive *version, incoming *crdt.Record) bool {
 // incoming record reveals. If the version vector covers the creation of an incarnation and the
 // stored record does not, that incarnation was deleted and must not come back.
 func (c *committer) withForgottenDeletes(stored, incoming *crdt.Record) *crdt.Record {
-	forgotten := slices.ContainsFunc(incoming.Births(), func(created crdt.Dot) bool {
+	forgotten := slices.ContainsFunc(incoming.Creates(), func(created crdt.Dot) bool {
 		return c.head.included.covers(created) && (stored == nil || !stored.Covers(created))
 	})
 	if !forgotten {
@@ -198,7 +198,7 @@ func (c *committer) appendMerged(b *batch, incoming, next *crdt.Record, alive *v
 		from = leaseOf(stored, incoming)
 	}
 	if r.Lease, r.Deadline = from.Lease, 0; from.Deadline > 0 {
-		r.Deadline = max(1, from.Deadline+r.Stamp.Time().Sub(from.Stamp.Time()).Milliseconds())
+		r.Deadline = max(1, from.Deadline+r.Timestamp.Time().Sub(from.Timestamp.Time()).Milliseconds())
 	}
 	c.clock.High = max(c.clock.High, r.Latest())
 	if alive != nil && !r.Deleted && alive.uid != hashUID(r.UID) {
@@ -206,7 +206,7 @@ func (c *committer) appendMerged(b *batch, incoming, next *crdt.Record, alive *v
 		if stored == nil {
 			stored = c.storedRecord(incoming.Key, alive)
 		}
-		c.append(b, crdt.Delete(stored, incoming.Key, r.Dot, r.Stamp), cls, alive, r.Stamp)
+		c.append(b, crdt.Delete(stored, incoming.Key, r.Dot, r.Timestamp), cls, alive, r.Timestamp)
 		alive = nil
 	}
 	if r.Deleted {
@@ -214,12 +214,12 @@ func (c *committer) appendMerged(b *batch, incoming, next *crdt.Record, alive *v
 	} else if r.Lease != 0 {
 		c.adoptLease(b, &r, cls)
 	}
-	c.append(b, &r, cls, alive, r.Born())
+	c.append(b, &r, cls, alive, r.CreatedAt())
 }
 
 // leaseOf returns which of two merged records determines the lease: the newer one.
 func leaseOf(stored, incoming *crdt.Record) *crdt.Record {
-	if incoming.Deleted || !stored.Deleted && stored.Stamp > incoming.Stamp {
+	if incoming.Deleted || !stored.Deleted && stored.Timestamp > incoming.Timestamp {
 		return stored
 	}
 	return incoming

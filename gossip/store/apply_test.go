@@ -27,7 +27,7 @@ func remote(key, value string, seq uint64, at time.Time) *crdt.Record {
 	if !classOf([]byte(key)).durable {
 		origin = peerMemory
 	}
-	return crdt.Put(nil, []byte(key), []byte(value), crdt.Dot{Origin: origin, Seq: seq}, crdt.StampAt(at), crdt.Change{})
+	return crdt.Put(nil, []byte(key), []byte(value), crdt.Dot{Origin: origin, Seq: seq}, crdt.TimestampAt(at), crdt.Change{})
 }
 
 // TestClocksAfterAPowerLoss: machines without a hardware clock start with times that are hours
@@ -113,7 +113,7 @@ func TestApplyRefuses(t *testing.T) {
 		"node lease":       {record: remote("/registry/leases/kube-node-lease/n", "x", 1, now), want: ErrRejected},
 		"no key":           {record: change("/a", func(r *crdt.Record) { r.Key = nil }), want: ErrRejected},
 		"no dot":           {record: change("/a", func(r *crdt.Record) { r.Dot = crdt.Dot{} }), want: ErrRejected},
-		"no stamp":         {record: change("/a", func(r *crdt.Record) { r.Stamp = 0 }), want: ErrRejected},
+		"no stamp":         {record: change("/a", func(r *crdt.Record) { r.Timestamp = 0 }), want: ErrRejected},
 		"garbage":          {record: change("/a", func(r *crdt.Record) { r.Meta = []byte("garbage") }), want: ErrRejected},
 		"memory's origin":  {record: change("/a", func(r *crdt.Record) { r.Dot.Origin = peerMemory }), want: ErrRejected},
 		"disk's origin":    {record: change("/registry/events/a", func(r *crdt.Record) { r.Dot.Origin = peerOrigin }), want: ErrRejected},
@@ -287,7 +287,7 @@ func TestHold(t *testing.T) {
 		release func()
 	}
 	calls := make(chan held, 10)
-	cfg.Hold = func(rev int64, release func()) { calls <- held{rev, release} }
+	cfg.DelayReply = func(rev int64, release func()) { calls <- held{rev, release} }
 	s, stop := start(t, cfg)
 	answered := make(chan error, 1)
 	write := func() { answered <- tryPut(t, s, "/registry/pods/a", "x") }
@@ -330,8 +330,8 @@ func FuzzApply(f *testing.F) {
 	for _, r := range []*crdt.Record{
 		first,
 		remote("/registry/events/a", "x", 1, now),
-		crdt.Put(first, first.Key, []byte(`{"metadata":{"uid":"2"}}`), crdt.Dot{Origin: 9, Seq: 4}, first.Stamp+1, crdt.Change{UID: "2"}),
-		crdt.Delete(first, first.Key, crdt.Dot{Origin: 9, Seq: 5}, first.Stamp+2),
+		crdt.Put(first, first.Key, []byte(`{"metadata":{"uid":"2"}}`), crdt.Dot{Origin: 9, Seq: 4}, first.Timestamp+1, crdt.Change{UID: "2"}),
+		crdt.Delete(first, first.Key, crdt.Dot{Origin: 9, Seq: 5}, first.Timestamp+2),
 	} {
 		f.Add(crdt.AppendRecord(nil, r), crdt.Vector{peerOrigin: 3}.Append(nil))
 	}
@@ -370,7 +370,7 @@ func FuzzApply(f *testing.F) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if f.Vector == nil && !f.Cut {
+			if f.Vector == nil && !f.PartialSnapshot {
 				return
 			}
 			onWire(t, f.Records)

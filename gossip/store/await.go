@@ -29,8 +29,8 @@ func (w *visibleSignal) wait() <-chan struct{} {
 	return w.next
 }
 
-// Shown returns a channel that is closed when the next batch becomes visible.
-func (s *Store) Shown() <-chan struct{} { return s.shown.wait() }
+// Changed returns a channel that is closed when the next batch becomes visible.
+func (s *Store) Changed() <-chan struct{} { return s.shown.wait() }
 
 // Await waits until a revision is visible.
 func (s *Store) Await(ctx context.Context, revision int64) error {

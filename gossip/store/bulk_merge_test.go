@@ -68,7 +68,7 @@ func TestBulkWhenMaybeRestored(t *testing.T) {
 			clearRun(t, a)
 			s, crash := interruptIngest(t, a)
 			if trusted {
-				if err := s.Trust(t.Context()); err != nil {
+				if err := s.KeepOrigin(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -95,8 +95,8 @@ func (c *cluster) checkCovered() {
 			}
 			return true
 		})
-		if len(r.s.Beyond()) > 0 {
-			c.t.Errorf("replica %d has %v beyond what it includes", r.id, r.s.Beyond())
+		if len(r.s.Uncovered()) > 0 {
+			c.t.Errorf("replica %d has %v beyond what it includes", r.id, r.s.Uncovered())
 		}
 	}
 }

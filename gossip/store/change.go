@@ -7,8 +7,8 @@ import (
 )
 
 // tick returns the dot and timestamp of a new local change.
-func (c *committer) tick(b *batch, cls class) (crdt.Dot, crdt.Stamp) {
-	var stamp crdt.Stamp
+func (c *committer) tick(b *batch, cls class) (crdt.Dot, crdt.Timestamp) {
+	var stamp crdt.Timestamp
 	c.clock, stamp = c.clock.Tick(c.now)
 	if cls.durable {
 		if c.maybeRestored && cls.replicated {
@@ -32,7 +32,7 @@ func (c *committer) put(b *batch, op *Op, last *version, stored *crdt.Record, ch
 	if cls.replicated {
 		r = crdt.Put(stored, op.Key, op.Value, dot, stamp, ch)
 	} else {
-		r = &crdt.Record{Key: op.Key, Value: op.Value, Dot: dot, Stamp: stamp}
+		r = &crdt.Record{Key: op.Key, Value: op.Value, Dot: dot, Timestamp: stamp}
 	}
 	r.Lease = op.Lease
 	c.write(b, r, cls, last)
@@ -43,7 +43,7 @@ func (c *committer) put(b *batch, op *Op, last *version, stored *crdt.Record, ch
 func (c *committer) delete(b *batch, key []byte, last *version, stored *crdt.Record) {
 	cls := classOf(key)
 	dot, stamp := c.tick(b, cls)
-	r := &crdt.Record{Key: key, Deleted: true, Dot: dot, Stamp: stamp}
+	r := &crdt.Record{Key: key, Deleted: true, Dot: dot, Timestamp: stamp}
 	if cls.replicated {
 		if stored == nil {
 			stored = c.storedRecord(key, last)
@@ -55,14 +55,14 @@ func (c *committer) delete(b *batch, key []byte, last *version, stored *crdt.Rec
 
 // write appends a local change.
 func (c *committer) write(b *batch, r *crdt.Record, cls class, last *version) {
-	c.clock.High = max(c.clock.High, r.Stamp)
+	c.clock.High = max(c.clock.High, r.Timestamp)
 	if last != nil && last.deleted {
 		last = nil
 	}
 	if r.Lease != 0 {
 		c.lease(b, r, cls)
 	}
-	createdAt := r.Stamp
+	createdAt := r.Timestamp
 	if last != nil && !r.Deleted && last.uid == hashUID(r.UID) {
 		createdAt = last.createdAt
 	}
@@ -76,7 +76,7 @@ func (c *committer) write(b *batch, r *crdt.Record, cls class, last *version) {
 // append gives a change the next revision and adds it to the batch, the index and, depending on its
 // class, the disk. replaced is the previous version, or nil. createdAt is the creation time of the
 // object's incarnation. It reports whether the change goes to disk.
-func (c *committer) append(b *batch, r *crdt.Record, cls class, replaced *version, createdAt crdt.Stamp) (onDisk bool) {
+func (c *committer) append(b *batch, r *crdt.Record, cls class, replaced *version, createdAt crdt.Timestamp) (onDisk bool) {
 	c.rev = c.rev.Next(c.now, c.node)
 	r.Mod, r.Create, r.Version = c.rev, 0, 0
 	if !r.Deleted {
@@ -90,7 +90,7 @@ func (c *committer) append(b *batch, r *crdt.Record, cls class, replaced *versio
 }
 
 // place is append for a change that already has its revision.
-func (c *committer) place(b *batch, r *crdt.Record, cls class, replaced *version, createdAt crdt.Stamp) (onDisk bool) {
+func (c *committer) place(b *batch, r *crdt.Record, cls class, replaced *version, createdAt crdt.Timestamp) (onDisk bool) {
 	if replaced != nil && replaced.lease != 0 && replaced.lease != r.Lease {
 		c.store.lessor.detach(replaced.lease, r.Key)
 	}

@@ -81,8 +81,8 @@ func (c class) onDisk() class {
 // counted reports whether keys of the class are part of the digest.
 func (c class) counted() bool { return c.durable && c.replicated }
 
-// Kept reports whether a key is both replicated and durable. Backups consist of these keys.
-func Kept(key []byte) bool {
+// IsBackedUp reports whether a key is both replicated and durable. Backups consist of these keys.
+func IsBackedUp(key []byte) bool {
 	c := classOf(key)
 	return c.durable && c.replicated
 }

@@ -72,12 +72,12 @@ type Config struct {
 
 	// Schema says how the lists in an object are merged. It may be nil.
 	Schema crdt.Schema
-	// Hold, if set, delays the reply to a local replicated write until peers have it. It is called
+	// DelayReply, if set, delays the reply to a local replicated write until peers have it. It is called
 	// with the store's revision once the write is durable and visible. The writer gets its reply
 	// when release is called, which may happen at once, later or never; closing the store replies
-	// to all waiting writers. Hold must not block. It is not used once the replica has a shared
+	// to all waiting writers. DelayReply must not block. It is not used once the replica has a shared
 	// history.
-	Hold func(rev int64, release func())
+	DelayReply func(rev int64, release func())
 	// MaxDrift is how far a peer's timestamp may be ahead of Now. If Now is behind the newest
 	// change that the store had when it was opened, that change is the reference instead. After a
 	// change from the future, this node's timestamps are also ahead until Now catches up.

@@ -19,7 +19,7 @@ type delayedBatch struct {
 // reply answers the requests of a visible batch. Requests whose changes should reach peers first
 // are passed to Config.Hold.
 func (s *Store) reply(b *batch) {
-	if s.cfg.Hold == nil || len(b.view.shared.terms) > 0 { // in a term, a peer had the changes before they became visible
+	if s.cfg.DelayReply == nil || len(b.view.shared.terms) > 0 { // in a term, a peer had the changes before they became visible
 		b.answer(nil)
 		return
 	}
@@ -32,7 +32,7 @@ func (s *Store) reply(b *batch) {
 		}
 	}
 	if len(pending.reqs) > 0 && s.delayed.add(pending) {
-		s.cfg.Hold(b.view.rev, pending.release)
+		s.cfg.DelayReply(b.view.rev, pending.release)
 	}
 }
 

@@ -22,8 +22,8 @@ func (d Digest) String() string { return fmt.Sprintf("%016x-%d", d.Sum, d.Keys) 
 // Digest returns the digest of the visible state.
 func (s *Store) Digest() Digest { return s.view.Load().digest }
 
-// Shows returns the newest visible revision and the digest at that revision.
-func (s *Store) Shows() (revision int64, d Digest) {
+// RevisionAndDigest returns the newest visible revision and the digest at that revision.
+func (s *Store) RevisionAndDigest() (revision int64, d Digest) {
 	v := s.view.Load()
 	return v.rev, v.digest
 }

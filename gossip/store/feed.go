@@ -14,9 +14,9 @@ import (
 type Start struct {
 	Terms term.Line // the terms of the leader's history
 	From  int64     // the follower's history is the same up to this revision
-	// Whole means that a snapshot comes first: the current state of all keys that changed after
+	// Snapshot means that a snapshot comes first: the current state of all keys that changed after
 	// From, instead of each change. The follower's readers switch to it atomically.
-	Whole bool
+	Snapshot bool
 	// Vector is the leader's version vector.
 	Vector crdt.Vector
 }
@@ -61,13 +61,13 @@ func (s *Store) Feed(from Position) (*Feed, error) {
 	fork, related := term.Fork(v.shared.terms, v.shared.last, from.Terms, from.Revision)
 	switch {
 	case !related || fork < max(v.lastForgotten, from.LastForgotten):
-		f.start.Whole = true
+		f.start.Snapshot = true
 	default:
 		f.start.From = fork
-		f.start.Whole = !from.Memory || fork != from.Revision || fork < v.floor || v.shared.terms.Forgot(fork)
+		f.start.Snapshot = !from.Memory || fork != from.Revision || fork < v.floor || v.shared.terms.Forgot(fork)
 	}
 	f.next = f.start.From
-	if f.start.Whole {
+	if f.start.Snapshot {
 		if err := f.beginSnapshot(v); err != nil {
 			return nil, err
 		}

@@ -92,14 +92,14 @@ func (s *Store) Follow(ctx context.Context, id term.ID, start Start) (*Copy, err
 	var number uint64
 	err := s.submit(ctx, &request{durable: true, do: func(c *committer, b *batch) error {
 		h := &c.head
-		if !start.Whole && (h.shared.last != start.From || !h.shared.memory || h.shared.partial) {
+		if !start.Snapshot && (h.shared.last != start.From || !h.shared.memory || h.shared.partial) {
 			return fmt.Errorf("follow term %s from %d: %w: it is at %d", id, start.From, ErrDiverged, h.shared.last)
 		}
 		c.copies++
 		number, c.leads = c.copies, false
 		b.term = id
 		s.following.Store(true)
-		if start.Whole {
+		if start.Snapshot {
 			return c.beginInstall(b, start)
 		}
 		h.shared.terms = start.Terms
@@ -188,5 +188,5 @@ func (c *committer) replayOne(b *batch, incoming *crdt.Record, alive *version) {
 	if !r.Deleted && r.Lease != 0 {
 		c.adoptLease(b, &r, cls)
 	}
-	c.place(b, &r, cls, alive, r.Born())
+	c.place(b, &r, cls, alive, r.CreatedAt())
 }

@@ -217,7 +217,7 @@ func TestLeaderChanges(t *testing.T) {
 	defer w.Close()
 	lead(t, b, two, a, c)
 	bc := follow(t, b, c, two)
-	if bc.feed.Start().Whole {
+	if bc.feed.Start().Snapshot {
 		t.Error("a follower that has all has to begin anew")
 	}
 	bc.pull()
@@ -230,7 +230,7 @@ func TestLeaderChanges(t *testing.T) {
 		t.Errorf("the watcher saw %s", e.KV.Key)
 	}
 	ba := follow(t, b, a, two)
-	if s := ba.feed.Start(); !s.Whole || s.From == 0 {
+	if s := ba.feed.Start(); !s.Snapshot || s.From == 0 {
 		t.Errorf("the old leader goes on from %+v", s)
 	}
 	ba.pull()

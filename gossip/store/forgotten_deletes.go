@@ -14,10 +14,10 @@ const forgottenMarkerKey = "/moot/local/forgotten"
 // forgottenMarker returns the marker record for v's forgotten deletes.
 func forgottenMarker(v *view) *crdt.Record {
 	return &crdt.Record{
-		Key:   []byte(forgottenMarkerKey),
-		Value: v.forgotten.Append(nil),
-		Dot:   crdt.Dot{Origin: v.included.own.Origin, Seq: max(v.included.own.Seq, 1)},
-		Stamp: 1,
+		Key:       []byte(forgottenMarkerKey),
+		Value:     v.forgotten.Append(nil),
+		Dot:       crdt.Dot{Origin: v.included.own.Origin, Seq: max(v.included.own.Seq, 1)},
+		Timestamp: 1,
 	}
 }
 
@@ -50,10 +50,10 @@ func (c *committer) applyForgottenMarker(b *batch, marker *crdt.Record) error {
 	return nil
 }
 
-// Remembered returns the version vector of a deleted key's tombstone. It returns nil if the key
+// TombstoneVector returns the version vector of a deleted key's tombstone. It returns nil if the key
 // exists or is unknown. Replicas that know the same deletes return the same vector. A tombstone
 // stays until its revision is compacted, and longer while a peer may lack it.
-func (s *Store) Remembered(key []byte) crdt.Vector {
+func (s *Store) TombstoneVector(key []byte) crdt.Vector {
 	it, ok := s.view.Load().items.Get(&item{key: key})
 	if !ok {
 		return nil

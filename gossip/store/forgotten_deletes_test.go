@@ -18,18 +18,18 @@ func TestRemembered(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if got := a.Remembered(key); got != nil {
+	if got := a.TombstoneVector(key); got != nil {
 		t.Errorf("of a key never seen: %v", got)
 	}
 	var past []crdt.Vector
 	for range 3 {
 		write(Op{Kind: OpPut, Key: key, Value: []byte("a")})
-		if got := a.Remembered(key); got != nil {
+		if got := a.TombstoneVector(key); got != nil {
 			t.Errorf("of a key that holds something: %v", got)
 		}
 		write(Op{Kind: OpDelete, Key: key})
 		a.SetStable(a.Vector()) // as with no peers
-		past = append(past, a.Remembered(key))
+		past = append(past, a.TombstoneVector(key))
 	}
 	for i, v := range past {
 		if len(v) == 0 || i > 0 && past[i-1].Includes(v) {
@@ -48,7 +48,7 @@ func TestRemembered(t *testing.T) {
 	if err := b.Apply(t.Context(), f.Records, f.Vector); err != nil {
 		t.Fatal(err)
 	}
-	if got := b.Remembered(key); string(got.Append(nil)) != string(past[2].Append(nil)) {
+	if got := b.TombstoneVector(key); string(got.Append(nil)) != string(past[2].Append(nil)) {
 		t.Errorf("a peer remembers %v, want %v", got, past[2])
 	}
 }

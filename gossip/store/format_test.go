@@ -63,7 +63,7 @@ func TestOpenFormat2(t *testing.T) {
 		if err := other.s.Apply(t.Context(), onWire(t, f.Records), f.Vector); err != nil {
 			t.Fatal(err)
 		}
-		if !f.Cut {
+		if !f.PartialSnapshot {
 			break
 		}
 	}

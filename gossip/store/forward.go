@@ -27,17 +27,17 @@ func (s *Store) SetLeader(l Leader) { s.leader = l }
 // Resign makes this replica reject or forward writes until it leads again.
 func (s *Store) Resign() { s.following.Store(true) }
 
-// Fit returns an error if this replica should not lead: its disk is full, or a sync has taken
+// CheckCanLead returns an error if this replica should not lead: its disk is full, or a sync has taken
 // longer than patience.
-func (s *Store) Fit(patience time.Duration) error {
+func (s *Store) CheckCanLead(patience time.Duration) error {
 	if since := s.syncing.Load(); since != nil && time.Since(*since) > patience {
 		return errors.New("the disk does not respond")
 	}
 	return s.space.Check()
 }
 
-// Settle waits until all writes that this replica has started are on disk.
-func (s *Store) Settle(ctx context.Context) error {
+// Flush waits until all writes that this replica has started are on disk.
+func (s *Store) Flush(ctx context.Context) error {
 	return s.submit(ctx, &request{durable: true, do: func(*committer, *batch) error { return nil }})
 }
 
@@ -56,15 +56,15 @@ func (s *Store) forwards(err error) bool {
 	return s.leader != nil && (err == nil && s.following.Load() || errors.Is(err, ErrFollower))
 }
 
-// Here runs writes on this replica and never forwards them. If the replica is not the leader, the
+// Local runs writes on this replica and never forwards them. If the replica is not the leader, the
 // methods do nothing and fail with [ErrFollower].
-type Here struct{ s *Store }
+type Local struct{ s *Store }
 
-// Here returns the write methods that do not forward.
-func (s *Store) Here() Here { return Here{s} }
+// Local returns the write methods that do not forward.
+func (s *Store) Local() Local { return Local{s} }
 
 // Txn is [Store.Txn].
-func (h Here) Txn(ctx context.Context, t Txn) (TxnResult, error) {
+func (h Local) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	if err := h.s.checkTxn(&t); err != nil {
 		return TxnResult{}, err
 	}
@@ -72,7 +72,7 @@ func (h Here) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 }
 
 // Grant is [Store.Grant].
-func (h Here) Grant(ctx context.Context, id, ttl int64) (Lease, error) {
+func (h Local) Grant(ctx context.Context, id, ttl int64) (Lease, error) {
 	if h.s.following.Load() {
 		return Lease{}, ErrFollower
 	}
@@ -80,10 +80,10 @@ func (h Here) Grant(ctx context.Context, id, ttl int64) (Lease, error) {
 }
 
 // Revoke is [Store.Revoke].
-func (h Here) Revoke(ctx context.Context, id int64) error { return h.s.revokeHere(ctx, id) }
+func (h Local) Revoke(ctx context.Context, id int64) error { return h.s.revokeHere(ctx, id) }
 
 // KeepAlive is [Store.KeepAlive].
-func (h Here) KeepAlive(ctx context.Context, id int64) (int64, error) {
+func (h Local) KeepAlive(ctx context.Context, id int64) (int64, error) {
 	if h.s.following.Load() {
 		return 0, ErrFollower
 	}
@@ -91,7 +91,7 @@ func (h Here) KeepAlive(ctx context.Context, id int64) (int64, error) {
 }
 
 // Compact is [Store.Compact].
-func (h Here) Compact(ctx context.Context, revision int64) error {
+func (h Local) Compact(ctx context.Context, revision int64) error {
 	if h.s.following.Load() {
 		return ErrFollower
 	}

@@ -27,24 +27,24 @@ func TestOverdueLeader(t *testing.T) {
 	lead(t, s, id)
 	s.Confirm(id, 1<<62)
 	put := Txn{Then: []Op{{Kind: OpPut, Key: []byte("/registry/pods/a"), Value: []byte("x")}}}
-	if _, err := s.Here().Txn(t.Context(), put); err != nil {
+	if _, err := s.Local().Txn(t.Context(), put); err != nil {
 		t.Fatal(err)
 	}
-	l, err := s.Here().Grant(t.Context(), 0, 60)
+	l, err := s.Local().Grant(t.Context(), 0, 60)
 	if err != nil {
 		t.Fatal(err)
 	}
 	others.valid.Store(false)
 	before := s.Position().Revision
-	_, err = s.Here().Txn(t.Context(), put)
-	if revoked := s.Here().Revoke(t.Context(), l.ID); !errors.Is(err, ErrFollower) || !errors.Is(revoked, ErrFollower) {
+	_, err = s.Local().Txn(t.Context(), put)
+	if revoked := s.Local().Revoke(t.Context(), l.ID); !errors.Is(err, ErrFollower) || !errors.Is(revoked, ErrFollower) {
 		t.Errorf("a write: %v; the end of a lease: %v", err, revoked)
 	}
 	if now := s.Position().Revision; now != before {
 		t.Errorf("it went on from revision %d to %d", before, now)
 	}
 	others.valid.Store(true)
-	if _, err := s.Here().Txn(t.Context(), put); err != nil {
+	if _, err := s.Local().Txn(t.Context(), put); err != nil {
 		t.Errorf("when it has heard of the others: %v", err)
 	}
 }

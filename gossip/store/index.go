@@ -22,18 +22,18 @@ type version struct {
 	version   int64
 	lease     int64
 	dot       crdt.Dot
-	createdAt crdt.Stamp   // when this incarnation was created, on any node; for a delete, the deleted incarnation's time, or zero if unknown
-	sum       uint64       // its part of the digest
-	rec       *crdt.Record // the change itself, for keys kept in memory only
-	size      int32        // bytes of key, value and state
-	uid       uint32       // hash of the object's UID, which distinguishes incarnations
+	createdAt crdt.Timestamp // when this incarnation was created, on any node; for a delete, the deleted incarnation's time, or zero if unknown
+	sum       uint64         // its part of the digest
+	rec       *crdt.Record   // the change itself, for keys kept in memory only
+	size      int32          // bytes of key, value and state
+	uid       uint32         // hash of the object's UID, which distinguishes incarnations
 	deleted   bool
 	joined    bool // result of a merge: the dot alone does not identify its content
 	silent    bool // a delete of a key that did not exist: no event
 	recreated bool // the key had an earlier incarnation
 }
 
-func newVersion(r *crdt.Record, c class, createdAt crdt.Stamp) version {
+func newVersion(r *crdt.Record, c class, createdAt crdt.Timestamp) version {
 	v := version{
 		rev:       int64(r.Mod),
 		create:    int64(r.Create),

@@ -138,7 +138,7 @@ func (c *committer) recoverHolders(b *pebble.Batch, records []*crdt.Record, now 
 		if !r.Deleted {
 			r.Create, r.Version = c.rev, 1
 		}
-		v := newVersion(r, classOf(r.Key), r.Born())
+		v := newVersion(r, classOf(r.Key), r.CreatedAt())
 		v.silent = r.Deleted
 		key := c.head.add(r.Key, v)
 		if r.Deleted {

@@ -312,7 +312,7 @@ func TestUIDTooLong(t *testing.T) {
 func TestHolderWaitsForAPeer(t *testing.T) {
 	cfg := testConfig(t)
 	var held atomic.Int64
-	cfg.Hold = func(_ int64, release func()) {
+	cfg.DelayReply = func(_ int64, release func()) {
 		held.Add(1)
 		release()
 	}

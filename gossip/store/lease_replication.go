@@ -37,7 +37,7 @@ func (c *committer) adoptLease(b *batch, r *crdt.Record, cls class) {
 		return
 	}
 	ls := c.store.lessor
-	left := min(time.UnixMilli(r.Deadline).Sub(r.Stamp.Time()), maxLeaseTTL*time.Second)
+	left := min(time.UnixMilli(r.Deadline).Sub(r.Timestamp.Time()), maxLeaseTTL*time.Second)
 	left = max(left, time.Second)
 	ls.mu.Lock()
 	l := ls.leases[r.Lease]

@@ -182,7 +182,7 @@ func (l *loader) addRecord(iter *pebble.Iterator) error {
 	if classOf(rec.Key).replicated {
 		l.head.addSeen(l.head.beyond, rec)
 	}
-	v := newVersion(rec, classOf(rec.Key).onDisk(), rec.Born())
+	v := newVersion(rec, classOf(rec.Key).onDisk(), rec.CreatedAt())
 	if v.deleted {
 		alive, _ := l.head.get(rec.Key)
 		v.silent = alive == nil && v.rev > l.head.floor

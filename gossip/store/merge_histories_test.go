@@ -131,7 +131,7 @@ func (m *meeting) merge(from, to *Store) {
 	}
 	defer tail.Close()
 	frame, err := tail.Next(m.t.Context())
-	for err == nil && frame.Cut {
+	for err == nil && frame.PartialSnapshot {
 		if err := to.Apply(m.t.Context(), frame.Records, nil); err != nil {
 			m.t.Fatal(err)
 		}
@@ -143,7 +143,7 @@ func (m *meeting) merge(from, to *Store) {
 	if err := to.Apply(m.t.Context(), frame.Records, frame.Vector); err != nil {
 		m.t.Fatal(err)
 	}
-	for more := to.Shown(); !to.Vector().Includes(frame.Vector); more = to.Shown() { // peers wait for the disk alone
+	for more := to.Changed(); !to.Vector().Includes(frame.Vector); more = to.Changed() { // peers wait for the disk alone
 		<-more
 	}
 }

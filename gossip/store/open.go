@@ -50,7 +50,7 @@ func open(cfg Config, lock *pebble.Lock, now time.Time) (*Store, error) {
 		started: cfg.uptime(),
 		lock:    lock,
 		recent:  newRecent(cfg.RecentBytes),
-		cached:  cached{limit: cfg.ReadBytes},
+		cached:  valueCache{limit: cfg.ReadBytes},
 		hub:     newHub(),
 		queue:   make(chan *request, cfg.QueueLength),
 		failure: make(chan struct{}),

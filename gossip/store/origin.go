@@ -162,9 +162,9 @@ func (c *committer) writeRunID(b *pebble.Batch) {
 	}
 }
 
-// Trust declares that this replica has all changes of its origin, as far as the peers know. The
+// KeepOrigin declares that this replica has all changes of its origin, as far as the peers know. The
 // store then keeps its origin; see Config.RunFile.
-func (s *Store) Trust(ctx context.Context) error {
+func (s *Store) KeepOrigin(ctx context.Context) error {
 	return s.submit(ctx, &request{do: func(c *committer, b *batch) error {
 		if c.maybeRestored {
 			c.maybeRestored = false

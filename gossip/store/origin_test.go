@@ -65,7 +65,7 @@ func TestRolledBack(t *testing.T) {
 	a, b := pair(t, nil)
 	own := a.s.Origin()
 	put(t, a.s, "/registry/x", "1")
-	ahead := crdt.Put(nil, []byte("/registry/y"), []byte("lost here"), crdt.Dot{Origin: own, Seq: 1 << 40}, crdt.StampAt(time.Now()), crdt.Change{})
+	ahead := crdt.Put(nil, []byte("/registry/y"), []byte("lost here"), crdt.Dot{Origin: own, Seq: 1 << 40}, crdt.TimestampAt(time.Now()), crdt.Change{})
 	if err := a.s.Apply(t.Context(), []*crdt.Record{ahead}, crdt.Vector{own: 1 << 40}); err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +120,7 @@ func TestRestoredDisk(t *testing.T) {
 				if got := a.s.Origin(); got != second {
 					t.Errorf("origin %s, want %s until it writes", got, second)
 				}
-				if err := a.s.Trust(t.Context()); err != nil {
+				if err := a.s.KeepOrigin(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 				a.reopen(false)
@@ -217,7 +217,7 @@ func TestConvergeWithRestoredDisks(t *testing.T) {
 					r.reopen(true)
 				case d == 3:
 					c.settle()
-					if err := r.s.Trust(t.Context()); err != nil {
+					if err := r.s.KeepOrigin(t.Context()); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -226,8 +226,8 @@ func TestConvergeWithRestoredDisks(t *testing.T) {
 			c.acked = nil // changes that only the restored disk had are lost
 			c.check()
 			for _, r := range c.replicas {
-				if len(r.s.Beyond()) > 0 {
-					t.Errorf("replica %d has %v beyond what it includes", r.id, r.s.Beyond())
+				if len(r.s.Uncovered()) > 0 {
+					t.Errorf("replica %d has %v beyond what it includes", r.id, r.s.Uncovered())
 				}
 			}
 		})

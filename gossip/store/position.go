@@ -33,9 +33,9 @@ func (s *Store) Position() Position {
 // Logged returns Position().Revision without allocating.
 func (s *Store) Logged() int64 { return s.logged.Load().shared.last }
 
-// Holds reports whether a revision belongs to the shared history or is about to, and whether there
+// InSharedHistory reports whether a revision belongs to the shared history or is about to, and whether there
 // is a shared history at all.
-func (s *Store) Holds(revision int64) (holds, shared bool) {
+func (s *Store) InSharedHistory(revision int64) (holds, shared bool) {
 	p := &s.view.Load().shared
 	if len(p.terms) == 0 {
 		return false, false

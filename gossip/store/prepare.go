@@ -123,7 +123,7 @@ func (c *committer) storedRecord(key []byte, last *version) *crdt.Record {
 	r, err := c.store.record(last)
 	if err != nil {
 		c.store.cfg.Log.Error("cannot read the previous value of a key", "key", string(key), "err", err)
-		return &crdt.Record{Key: key, Deleted: true, Dot: last.dot, Stamp: max(last.createdAt, 1)}
+		return &crdt.Record{Key: key, Deleted: true, Dot: last.dot, Timestamp: max(last.createdAt, 1)}
 	}
 	return r
 }

@@ -14,9 +14,9 @@ const (
 	recentIdleBytes = 1 << 20
 )
 
-// recent keeps the newest durable changes in memory: all that are not on disk yet, and as many
+// recentChanges keeps the newest durable changes in memory: all that are not on disk yet, and as many
 // earlier ones as fit.
-type recent struct {
+type recentChanges struct {
 	limit int64
 
 	mu      sync.RWMutex
@@ -29,13 +29,13 @@ type recent struct {
 	idle    *time.Timer // calls expire
 }
 
-func newRecent(limit int64) *recent {
-	return &recent{limit: limit, records: make(map[int64]*crdt.Record)}
+func newRecent(limit int64) *recentChanges {
+	return &recentChanges{limit: limit, records: make(map[int64]*crdt.Record)}
 }
 
 func recordBytes(r *crdt.Record) int64 { return int64(len(r.Key)+len(r.Value)) + 256 }
 
-func (c *recent) add(r *crdt.Record) {
+func (c *recentChanges) add(r *crdt.Record) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if old := c.records[int64(r.Mod)]; old != nil {
@@ -48,14 +48,14 @@ func (c *recent) add(r *crdt.Record) {
 	c.bytes += recordBytes(r)
 }
 
-func (c *recent) get(rev int64) *crdt.Record {
+func (c *recentChanges) get(rev int64) *crdt.Record {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return c.records[rev]
 }
 
 // fill sets the values that are in memory and returns the indexes of the others.
-func (c *recent) fill(kvs []KeyValue, found []selected) (absent []int) {
+func (c *recentChanges) fill(kvs []KeyValue, found []selected) (absent []int) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for i, f := range found {
@@ -74,7 +74,7 @@ func (c *recent) fill(kvs []KeyValue, found []selected) (absent []int) {
 
 // shrink drops the oldest changes while the limit is exceeded. It keeps all changes after durable,
 // the last revision known to be on disk.
-func (c *recent) shrink(durable int64) {
+func (c *recentChanges) shrink(durable int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.durable = durable
@@ -89,7 +89,7 @@ func (c *recent) shrink(durable int64) {
 }
 
 // expire frees memory on an idle node.
-func (c *recent) expire() {
+func (c *recentChanges) expire() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.added {
@@ -97,7 +97,7 @@ func (c *recent) expire() {
 	}
 }
 
-func (c *recent) dropLocked(limit int64) {
+func (c *recentChanges) dropLocked(limit int64) {
 	n := 0
 	for n < len(c.order) && c.bytes > limit && c.order[n] <= c.durable {
 		rev := c.order[n]

@@ -141,10 +141,10 @@ func (r *replica) pull(from *replica) bool {
 	if err != nil {
 		r.t.Fatalf("frame of %d for %d: %v", from.id, r.id, err)
 	}
-	if f.Vector == nil && !f.Cut {
+	if f.Vector == nil && !f.PartialSnapshot {
 		return false
 	}
-	r.say("%d gets of %d: %s, vector %s, cut %v", r.id, from.id, r.records(f.Records), r.vector(f.Vector), f.Cut)
+	r.say("%d gets of %d: %s, vector %s, cut %v", r.id, from.id, r.records(f.Records), r.vector(f.Vector), f.PartialSnapshot)
 	if err := r.s.Apply(r.t.Context(), onWire(r.t, f.Records), f.Vector); err != nil {
 		r.t.Fatalf("apply of %d's frame at %d: %v", from.id, r.id, err)
 	}

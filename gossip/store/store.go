@@ -39,8 +39,8 @@ type Store struct {
 	logged  atomic.Pointer[view] // the state on disk
 	fed     atomic.Pointer[view] // the state sent to followers; may not be on disk yet
 	unseen  unconfirmed          // batches that are on disk but not visible yet
-	recent  *recent
-	cached  cached
+	recent  *recentChanges
+	cached  valueCache
 	pins    pins
 	hub     *hub
 	lessor  *lessor

@@ -27,9 +27,9 @@ type Frame struct {
 	// Revision is the sender's revision up to which everything has been sent, except changes that
 	// the peer was known to have. It is zero within a snapshot.
 	Revision int64
-	// Cut is set on all frames of a snapshot except the last. The records are not in causal order
+	// PartialSnapshot is set on all frames of a snapshot except the last. The records are not in causal order
 	// until the snapshot is complete.
-	Cut bool
+	PartialSnapshot bool
 }
 
 // Tail streams the changes that a peer lacks. Only Acked is safe for concurrent use.
@@ -128,7 +128,7 @@ func (t *Tail) signal() {
 func (t *Tail) Next(ctx context.Context) (Frame, error) {
 	for {
 		f, delay, err := t.poll()
-		if err != nil || f.Vector != nil || f.Cut {
+		if err != nil || f.Vector != nil || f.PartialSnapshot {
 			return f, err
 		}
 		if delay > 0 && !t.awaitAck() {

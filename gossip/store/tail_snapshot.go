@@ -58,7 +58,7 @@ func compareBool(a, b bool) int {
 // nextOfSnapshot returns the next frame of the snapshot.
 func (t *Tail) nextOfSnapshot() (Frame, error) {
 	c := t.snapshot
-	f := Frame{Cut: true}
+	f := Frame{PartialSnapshot: true}
 	var versions []*version
 	for size := 0; len(versions) < len(c.items) && size < FrameBytes && len(versions) < frameRecords; {
 		last := c.items[len(versions)].newest()
@@ -89,7 +89,7 @@ func (t *Tail) nextOfSnapshot() (Frame, error) {
 	t.next = v.rev + 1
 	t.sent = v.included.vector()
 	t.have.Join(t.sent)
-	f.Cut, f.Vector, f.Revision = false, t.sent.Clone(), v.rev
+	f.PartialSnapshot, f.Vector, f.Revision = false, t.sent.Clone(), v.rev
 	if len(v.forgotten) > 0 && !t.merged {
 		f.Records = append(f.Records, forgottenMarker(v))
 	}

@@ -32,7 +32,7 @@ func TestTailFollows(t *testing.T) {
 	put(t, a.s, "/registry/pods/before", "1")
 	tail := tailOf(t, a.s)
 	f, err := tail.Next(t.Context())
-	if err != nil || len(f.Records) != 1 || f.Cut || f.Revision != a.s.Revision() {
+	if err != nil || len(f.Records) != 1 || f.PartialSnapshot || f.Revision != a.s.Revision() {
 		t.Fatalf("first frame %+v, %v", f, err)
 	}
 	got := make(chan Frame)
@@ -85,7 +85,7 @@ func TestTailResumes(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if f.Vector == nil && !f.Cut {
+				if f.Vector == nil && !f.PartialSnapshot {
 					break
 				}
 				frames, records = frames+1, records+len(f.Records)

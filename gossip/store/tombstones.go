@@ -24,7 +24,7 @@ type tombstones struct {
 
 	stable     *crdt.Vector // the value when forAbsent was last requeued
 	away       Away
-	knownUntil crdt.Stamp // absent members do not know objects created after this time
+	knownUntil crdt.Timestamp // absent members do not know objects created after this time
 }
 
 type tombstone struct {
@@ -52,7 +52,7 @@ func (g *tombstones) requeueUncovered() {
 
 // requeueForAbsent queues the tombstones kept for absent members for another check if stable or
 // away has changed. newest is the timestamp of the newest change.
-func (g *tombstones) requeueForAbsent(stable *crdt.Vector, away Away, newest crdt.Stamp) {
+func (g *tombstones) requeueForAbsent(stable *crdt.Vector, away Away, newest crdt.Timestamp) {
 	if stable == g.stable && away == g.away {
 		return
 	}

@@ -193,7 +193,7 @@ func TestPowerLossWhileApplying(t *testing.T) {
 	for i := range 300 {
 		if f, _, err := b.tail(a).poll(); err != nil {
 			t.Fatal(err)
-		} else if f.Vector != nil || f.Cut {
+		} else if f.Vector != nil || f.PartialSnapshot {
 			applied := make(chan error, 1)
 			go func() { applied <- b.s.Apply(t.Context(), f.Records, f.Vector) }()
 			if i%20 == 0 {

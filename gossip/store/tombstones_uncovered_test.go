@@ -52,13 +52,13 @@ func TestBeyond(t *testing.T) {
 	putMany(t, a.s, "/registry/x/", 20)
 	b.partOf(a, 10)
 	for range 2 {
-		if got := b.s.Beyond(); len(got) != 1 || got[own] != 10 || b.s.Vector()[own] != 0 {
+		if got := b.s.Uncovered(); len(got) != 1 || got[own] != 10 || b.s.Vector()[own] != 0 {
 			t.Errorf("beyond what it includes, %v, are %v, want 10", b.s.Vector(), got)
 		}
 		b.reopen(false)
 	}
 	b.settle()
-	if got := b.s.Beyond(); len(got) != 0 {
+	if got := b.s.Uncovered(); len(got) != 0 {
 		t.Errorf("it includes all, and has %v beyond", got)
 	}
 }
@@ -160,7 +160,7 @@ func TestLocalKeysAreNotBeyond(t *testing.T) {
 	put(t, s, "/registry/ranges/serviceips", "1")
 	stop()
 	s, _ = start(t, cfg)
-	if got := s.Beyond(); len(got) > 0 {
+	if got := s.Uncovered(); len(got) > 0 {
 		t.Errorf("beyond what is included are %v", got)
 	}
 }
@@ -194,7 +194,7 @@ func TestBeyondUnderAnotherDot(t *testing.T) {
 	exchange(b, d)
 	b.reopen(false)
 	for _, r := range []*replica{b, d} {
-		if got := r.s.Beyond()[own]; got != seq+1 {
+		if got := r.s.Uncovered()[own]; got != seq+1 {
 			t.Errorf("replica %d has changes up to %d beyond what it includes, want %d", r.id, got, seq+1)
 		}
 	}

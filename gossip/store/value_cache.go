@@ -9,12 +9,12 @@ import (
 // It is short so that an idle node caches nothing.
 const cachedFor = 4 * time.Second
 
-// cached is a cache of values read from disk, keyed by revision. Clients often repeat a list at
+// valueCache is a cache of values read from disk, keyed by revision. Clients often repeat a list at
 // once, and finding a value on disk takes longer than sending it.
 //
 // There are two generations. A read moves its value to the newer one. The older one is dropped when
 // the newer one is full, or after cachedFor.
-type cached struct {
+type valueCache struct {
 	limit int64
 
 	mu    sync.Mutex
@@ -28,13 +28,13 @@ type cached struct {
 const valueOverhead = 64
 
 // get returns a cached value, or false.
-func (c *cached) get(rev int64) ([]byte, bool) {
+func (c *valueCache) get(rev int64) ([]byte, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.getLocked(rev)
 }
 
-func (c *cached) getLocked(rev int64) ([]byte, bool) {
+func (c *valueCache) getLocked(rev int64) ([]byte, bool) {
 	if value, ok := c.newer[rev]; ok {
 		return value, true
 	}
@@ -47,7 +47,7 @@ func (c *cached) getLocked(rev int64) ([]byte, bool) {
 }
 
 // fill sets kvs[i].Value for each cached index i in absent and returns the other indexes.
-func (c *cached) fill(kvs []KeyValue, absent []int) []int {
+func (c *valueCache) fill(kvs []KeyValue, absent []int) []int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.newer)+len(c.older) == 0 {
@@ -65,7 +65,7 @@ func (c *cached) fill(kvs []KeyValue, absent []int) []int {
 }
 
 // add caches kvs[i].Value for each index i in read.
-func (c *cached) add(kvs []KeyValue, read []int) {
+func (c *valueCache) add(kvs []KeyValue, read []int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, i := range read {
@@ -73,7 +73,7 @@ func (c *cached) add(kvs []KeyValue, read []int) {
 	}
 }
 
-func (c *cached) addLocked(rev int64, value []byte) {
+func (c *valueCache) addLocked(rev int64, value []byte) {
 	size := int64(len(value)) + valueOverhead
 	if c.bytes+size > c.limit/2 {
 		c.rotateLocked()
@@ -94,9 +94,9 @@ func (c *cached) addLocked(rev int64, value []byte) {
 }
 
 // rotateLocked starts a new generation.
-func (c *cached) rotateLocked() { c.newer, c.older, c.bytes = nil, c.newer, 0 }
+func (c *valueCache) rotateLocked() { c.newer, c.older, c.bytes = nil, c.newer, 0 }
 
-func (c *cached) expire() {
+func (c *valueCache) expire() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.rotateLocked()
@@ -108,7 +108,7 @@ func (c *cached) expire() {
 }
 
 // clear empties the cache.
-func (c *cached) clear() {
+func (c *valueCache) clear() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.newer, c.older, c.bytes = nil, nil, 0

@@ -12,7 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-func (c *cached) size() (values int, size int64) {
+func (c *valueCache) size() (values int, size int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, generation := range []map[int64][]byte{c.newer, c.older} {
@@ -28,7 +28,7 @@ func (c *cached) size() (values int, size int64) {
 // exceeded.
 func TestValueCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &cached{limit: 100_000}
+		c := &valueCache{limit: 100_000}
 		defer c.clear()
 		add := func(rev int64, size int) { c.add([]KeyValue{{ModRevision: rev, Value: make([]byte, size)}}, []int{0}) }
 		add(1, 100)

@@ -153,9 +153,9 @@ func (c *committer) include(v crdt.Vector) {
 	c.head.advances = append(c.head.advances, vectorAdvance{rev: c.head.rev, dots: dots})
 }
 
-// Beyond returns the peers' durable changes that this replica has but that its version vector does
+// Uncovered returns the peers' durable changes that this replica has but that its version vector does
 // not cover. Earlier changes of the same origins are still on their way, or lost.
-func (s *Store) Beyond() crdt.Vector { return s.view.Load().beyond }
+func (s *Store) Uncovered() crdt.Vector { return s.view.Load().beyond }
 
 // updateBeyond adds the records that the version vector does not cover to head.beyond, and removes
 // the entries that it covers by now.

@@ -155,7 +155,7 @@ func startNodes(t *testing.T) []*node {
 func (n *node) open(t *testing.T, dir string, ahead time.Duration) {
 	t.Helper()
 	cfg := store.DefaultConfig(dir)
-	cfg.Node, cfg.Hold = n.Number, n.hold
+	cfg.Node, cfg.DelayReply = n.Number, n.hold
 	cfg.Now = func() time.Time { return time.Now().Add(ahead) }
 	var err error
 	n.store, err = store.Open(cfg)

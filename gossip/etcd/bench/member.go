@@ -102,7 +102,7 @@ func (m member) serveMoot(ctx context.Context) error {
 	cfg.Node = crdt.NodeNumber(m.number) //nolint:gosec // few members
 	var agent *gossip.Agent
 	if len(m.peers) > 0 {
-		cfg.Hold = func(rev int64, release func()) { agent.Hold(rev, release) }
+		cfg.DelayReply = func(rev int64, release func()) { agent.AwaitPeerAck(rev, release) }
 	}
 	s, err := store.Open(cfg)
 	if err != nil {
@@ -180,7 +180,7 @@ func (m member) agent(s *store.Store) (*gossip.Agent, error) {
 	pool.AppendCertsFromPEM(authority)
 	cfg := gossip.DefaultConfig()
 	cfg.Name, cfg.Number = memberName(m.number), crdt.NodeNumber(m.number) //nolint:gosec // few members
-	cfg.Birth, cfg.Cluster, cfg.Version = crdt.StampAt(time.Now()), "bench", "v1.0.0"
+	cfg.StartTime, cfg.Cluster, cfg.Version = crdt.TimestampAt(time.Now()), "bench", "v1.0.0"
 	cfg.Bind, cfg.Seeds = m.addr(), func() []netip.AddrPort { return m.peers }
 	cfg.Identity = func() (*tls.Certificate, *x509.CertPool, error) { return &cert, pool, nil }
 	cfg.Keys = [][]byte{make([]byte, 32)} // no secret is needed for a short run on loopback

@@ -16,7 +16,7 @@ func TestFarMembers(t *testing.T) {
 		t.Run(roundTrip.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m := newMachines(t, 3, 1, nil)
-				m.Net.Far(roundTrip/2, roundTrip/20)
+				m.Net.SetLatency(roundTrip/2, roundTrip/20)
 				leader := m.Nodes[0]
 				simulate.Pass(time.Minute)
 				m.await("one part", func() bool { return m.united(m.Nodes) })

@@ -209,7 +209,7 @@ func (m *machines) start(n *simulate.Node) {
 	}
 	own.store, own.ran, n.Replica = s, make(chan error, 1), nil
 	go func() { own.ran <- s.Run(context.Background()) }()
-	m.Net.Light(n.Addr.Addr())
+	m.Net.PowerOn(n.Addr.Addr())
 	var seeds []netip.AddrPort
 	for _, other := range m.Nodes {
 		if other != n {
@@ -277,7 +277,7 @@ func (m *machines) crash(n *simulate.Node) {
 
 func (m *machines) cutShort(n *simulate.Node, kept int) {
 	m.t.Helper()
-	m.Net.Dark(n.Addr.Addr()) // it must send nothing during cleanup
+	m.Net.PowerOff(n.Addr.Addr()) // it must send nothing during cleanup
 	own := m.machine[n]
 	after := own.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: kept, RNG: m.rng})
 	run, err := os.ReadFile(m.runFile(n))

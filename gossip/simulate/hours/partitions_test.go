@@ -53,7 +53,7 @@ func (m *machines) partition(some ...*simulate.Node) {
 			rest = append(rest, n)
 		}
 	}
-	m.Net.Cut(addrs...)
+	m.Net.Partition(addrs...)
 	m.await("two parts", func() bool { return m.united(some) && m.united(rest) })
 }
 

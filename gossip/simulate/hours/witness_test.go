@@ -25,14 +25,14 @@ func TestSlowWitness(t *testing.T) {
 		}
 		m.Net.Break(leader.Addr.Addr(), next.Addr.Addr())
 		m.put(leader, "written", "last")
-		m.Net.Dark(witness.Addr.Addr())
+		m.Net.PowerOff(witness.Addr.Addr())
 		m.kill(leader)
 		simulate.Pass(1500 * time.Millisecond)
 		if now := m.of(next).Position().Terms.Last().Leader; now != leader.Number {
 			t.Errorf("%s leads without %s", next.Name, witness.Name)
 		}
 		m.Net.Heal()
-		m.Net.Light(witness.Addr.Addr())
+		m.Net.PowerOn(witness.Addr.Addr())
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		m.await("a read", func() bool { return m.of(next).Fresh(ctx) == nil })
@@ -50,9 +50,9 @@ func TestSilentVoter(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				m := newMachines(t, 3, 1, nil)
 				simulate.Pass(10 * time.Second)
-				m.Net.Dark(m.Nodes[2].Addr.Addr())
+				m.Net.PowerOff(m.Nodes[2].Addr.Addr())
 				simulate.Pass(after)
-				m.Net.Dark(m.Nodes[1].Addr.Addr())
+				m.Net.PowerOff(m.Nodes[1].Addr.Addr())
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 				defer cancel()
 				op := store.Op{Kind: store.OpPut, Key: []byte(objectsFrom + "it"), Value: []byte(`{}`)}

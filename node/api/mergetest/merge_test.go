@@ -54,7 +54,7 @@ type history struct {
 	t     *testing.T
 	rng   *rand.Rand
 	rules rules
-	now   crdt.Stamp
+	now   crdt.Timestamp
 	log   []string
 	all   []*replica
 	types crdt.Schema
@@ -67,7 +67,7 @@ func (h *history) put(r *replica, value []byte) {
 		held = r.held.Value
 	}
 	r.seq++
-	h.now += crdt.Stamp(h.rng.IntN(3))
+	h.now += crdt.Timestamp(h.rng.IntN(3))
 	r.held = crdt.Put(r.held, []byte("k"), value, crdt.Dot{Origin: r.origin, Seq: r.seq}, h.now, crdt.DescribeChange(held, value, h.types))
 }
 
