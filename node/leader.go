@@ -152,7 +152,7 @@ func healthOf(members []gossip.Member) []sched.NodeHealth {
 	for _, m := range members {
 		out = append(out, sched.NodeHealth{
 			Name: m.Name, State: sched.NodeState(m.State), Since: m.Since, Until: m.Until, Silent: m.Silent,
-			Birth: uint64(m.StartTime), Unheard: m.Unheard, KubeletDown: m.NoPods,
+			StartTime: uint64(m.StartTime), Unheard: m.Unheard, KubeletDown: m.NoPods,
 		})
 	}
 	return out

@@ -247,11 +247,11 @@ func (nc *nodeController) reconcileMember(ctx context.Context, now time.Time, m 
 	switch {
 	case j.unready:
 		for _, pod := range nc.view.podsOf(byNode, m.Name) {
-			nc.patchPod(ctx, pod, "mark pod as not ready", markPodUnready(pod, m.Birth))
+			nc.patchPod(ctx, pod, "mark pod as not ready", markPodUnready(pod, m.StartTime))
 		}
 	case j.verdict == VerdictKeep:
 		for _, pod := range nc.view.podsOf(byMarkedUnready, m.Name) {
-			nc.patchPod(ctx, pod, "mark pod as ready again", restorePod(pod, m.Birth))
+			nc.patchPod(ctx, pod, "mark pod as ready again", restorePod(pod, m.StartTime))
 		}
 	}
 }
@@ -266,7 +266,7 @@ func (nc *nodeController) markNode(ctx context.Context, now time.Time, m NodeHea
 		if !j.lost {
 			return
 		}
-	case VerdictHold, VerdictExpect, VerdictWait:
+	case VerdictMassFailure, VerdictExpect, VerdictWait:
 		away = true
 	case VerdictKeep:
 		away = nc.awaitStart(now, node)
@@ -280,9 +280,9 @@ func (nc *nodeController) markNode(ctx context.Context, now time.Time, m NodeHea
 	case j.verdict == VerdictAbandon:
 		nc.patchNode(ctx, node, "mark node as lost", markNodeUnknown(node, reasonNoKubelet, messageNoKubelet, now), "status")
 	case j.lost:
-		nc.patchNode(ctx, node, "mark node as lost", markNodeDead(node, m.Birth, now), "status")
+		nc.patchNode(ctx, node, "mark node as lost", markNodeDead(node, m.StartTime, now), "status")
 	case j.verdict == VerdictKeep:
-		nc.patchNode(ctx, node, "mark node as back", unmarkNodeDead(node, m.Birth, now), "status")
+		nc.patchNode(ctx, node, "mark node as back", unmarkNodeDead(node, m.StartTime, now), "status")
 	}
 	if !away {
 		nc.patchNode(ctx, node, "untaint node", taintNode(node, false))

@@ -23,8 +23,8 @@ type NodeHealth struct {
 	// Silent is when a suspect or dead member stopped answering. Zero means Since.
 	Silent time.Time
 
-	// Birth identifies one run of the member's daemon. It is only compared for equality.
-	Birth uint64
+	// StartTime identifies one run of the member's daemon. It is only compared for equality.
+	StartTime uint64
 
 	// Unheard is set for a dead member that this daemon has not seen since it started. The member
 	// may be starting too, so it gets extra time.
@@ -50,14 +50,14 @@ type Verdict string
 
 // The verdicts.
 const (
-	VerdictKeep    Verdict = "keep"    // healthy: renew its Lease, undo the leader's changes
-	VerdictSuspect Verdict = "doubt"   // suspect: remove its pods from the endpoints
-	VerdictWait    Verdict = "wait"    // restarting: keep its pods, schedule no new ones
-	VerdictHold    Verdict = "hold"    // mass failure: not ready; pods that may run twice move, the others wait
-	VerdictExpect  Verdict = "expect"  // death is unconfirmed: not ready, all pods wait
-	VerdictEvict   Verdict = "evict"   // dead: not ready, all pods move
-	VerdictRemove  Verdict = "remove"  // left: Node object, Lease and pods are deleted
-	VerdictAbandon Verdict = "abandon" // its kubelet is down: not ready after a while, and then all pods move
+	VerdictKeep        Verdict = "keep"    // healthy: renew its Lease, undo the leader's changes
+	VerdictSuspect     Verdict = "doubt"   // suspect: remove its pods from the endpoints
+	VerdictWait        Verdict = "wait"    // restarting: keep its pods, schedule no new ones
+	VerdictMassFailure Verdict = "hold"    // mass failure: not ready; pods that may run twice move, the others wait
+	VerdictExpect      Verdict = "expect"  // death is unconfirmed: not ready, all pods wait
+	VerdictEvict       Verdict = "evict"   // dead: not ready, all pods move
+	VerdictRemove      Verdict = "remove"  // left: Node object, Lease and pods are deleted
+	VerdictAbandon     Verdict = "abandon" // its kubelet is down: not ready after a while, and then all pods move
 )
 
 // Report describes what a term is doing about nodes. It is shown to users.

@@ -153,7 +153,7 @@ func (r rules) judgeDead(now time.Time, m NodeHealth, released, most bool) judge
 		j.verdict, j.silent, j.until = VerdictExpect, time.Time{}, starts
 		j.why = "it may still be starting: the leader has not seen it since its own start"
 	case most:
-		j.verdict, j.until = VerdictHold, starts.Add(r.evictionDelay)
+		j.verdict, j.until = VerdictMassFailure, starts.Add(r.evictionDelay)
 		j.why = "most members were lost at once"
 	}
 	return j
@@ -184,7 +184,7 @@ func soonest(out map[string]judgement, name string, at time.Time) {
 // the first wait ends.
 func held(judged map[string]judgement) (names []string, until time.Time) {
 	for name, j := range judged {
-		if j.verdict != VerdictHold {
+		if j.verdict != VerdictMassFailure {
 			continue
 		}
 		names = append(names, name)

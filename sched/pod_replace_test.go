@@ -44,7 +44,7 @@ func TestClassifyLostPods(t *testing.T) {
 		replace string
 		waiting string
 	}{
-		{"lost with most others", judgement{verdict: VerdictHold, lost: true, silent: at(-10), why: "most"}, "web@-5 patient@290 old@-10 intolerant@-10", "job db-0 bare"},
+		{"lost with most others", judgement{verdict: VerdictMassFailure, lost: true, silent: at(-10), why: "most"}, "web@-5 patient@290 old@-10 intolerant@-10", "job db-0 bare"},
 		{"lost alone: the rest is upstream's", judgement{verdict: VerdictEvict, lost: true, silent: at(-10)}, "web@-5 patient@290 old@-10 intolerant@-10", ""},
 		{"perhaps not dead", judgement{verdict: VerdictExpect, lost: true, why: "starts"}, "", "web patient old job db-0 bare intolerant"},
 		{"without a kubelet", judgement{verdict: VerdictAbandon, lost: true}, "", ""},

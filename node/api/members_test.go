@@ -33,7 +33,7 @@ type fakeMembership struct {
 func newCrowd(names ...string) *fakeMembership {
 	c := &fakeMembership{changed: make(chan struct{}, 1), health: map[string]sched.NodeHealth{}}
 	for _, name := range names {
-		c.health[name] = sched.NodeHealth{Name: name, State: sched.NodeAlive, Since: time.Now(), Birth: 1}
+		c.health[name] = sched.NodeHealth{Name: name, State: sched.NodeAlive, Since: time.Now(), StartTime: 1}
 	}
 	return c
 }
@@ -213,7 +213,7 @@ func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 		return live == 6
 	})
 	t.Logf("their pods are bound to the last after %s", time.Since(since).Round(time.Millisecond))
-	if who.verdict("n2") != sched.VerdictHold || who.verdict("n3") != sched.VerdictHold {
+	if who.verdict("n2") != sched.VerdictMassFailure || who.verdict("n3") != sched.VerdictMassFailure {
 		t.Errorf("verdicts %s, %s", who.verdict("n2"), who.verdict("n3"))
 	}
 	for _, name := range []string{"n2", "n3"} { // upstream has had its chance
