@@ -55,13 +55,13 @@ func savedText(ips []netip.Addr) string {
 
 // hasAddress reports whether an interface of this machine has the address.
 func hasAddress(ip netip.Addr) bool {
-	host, err := address.Look()
+	host, err := address.ReadHost()
 	return err == nil && host.Has(ip)
 }
 
 // findNodeIP picks the address that the node is reached at; see [address.Host.Choose].
 func (c *Config) findNodeIP(v6 bool) (netip.Addr, error) {
-	host, err := address.Look()
+	host, err := address.ReadHost()
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("%w; set --node-ip", err)
 	}

@@ -21,7 +21,7 @@ func (n *Node) apiComponent(keys *pki.Bundle, r *replica, m *membership) (compon
 	cfg.BothFamilies = len(n.cfg.nodeIPs()) > 1
 	cfg.PKI, cfg.Args, cfg.Minor = keys, n.cfg.APIServerArgs, m.Kubernetes
 	cfg.Cluster, cfg.Revision = keys.Cluster, r.db.Revision
-	cfg.Holds = r.db.InSharedHistory
+	cfg.InSharedHistory = r.db.InSharedHistory
 	cfg.Past = func(key string) []byte { return r.db.TombstoneVector([]byte(key)).Append(nil) }
 	cfg.Leads = func() bool { return leads(r.agent) }
 	cfg.Leader = func() (netip.AddrPort, bool) {

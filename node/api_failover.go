@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/node/atomicfile"
 	"github.com/mootkube/moot/node/failover"
 	"github.com/mootkube/moot/node/join"
@@ -93,7 +94,7 @@ func (n *Node) forgetAPIServers(end error) {
 
 // otherServers lists the API servers of all other members, live members first. A member that is
 // still joining has none.
-func otherServers(members []join.Registration, self string, live []join.Live) []netip.AddrPort {
+func otherServers(members []gossip.MemberRecord, self string, live []join.Live) []netip.AddrPort {
 	var first, last []netip.AddrPort
 	for _, m := range members {
 		if m.Name == self || m.API == 0 {

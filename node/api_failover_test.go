@@ -10,6 +10,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/node/failover"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/testbed/loopback"
@@ -17,10 +18,10 @@ import (
 
 func TestOtherServers(t *testing.T) {
 	at := netip.MustParseAddrPort
-	member := func(name, address string, api int) join.Registration {
-		return join.Registration{Name: name, Address: at(address), API: api}
+	member := func(name, address string, api int) gossip.MemberRecord {
+		return gossip.MemberRecord{Name: name, Address: at(address), API: api}
 	}
-	members := []join.Registration{
+	members := []gossip.MemberRecord{
 		member("n1", "192.0.2.1:7443", 6443), member("n2", "192.0.2.2:7443", 6443), member("n3", "[2001:db8::3]:7443", 7000),
 		member("n4", "192.0.2.4:7443", 6443), member("n5", "192.0.2.5:7443", 0),
 	}
@@ -104,7 +105,7 @@ func TestServersAreKeptBesideTheKubeconfig(t *testing.T) {
 	if got := failover.Read(a.cfg.KubeconfigPath()); !slices.Equal(got, []netip.AddrPort{own}) {
 		t.Errorf("alone: %v", got)
 	}
-	a.enroll(t, join.Registration{Name: "n2", Number: 7, Machine: "x", Address: loopback.Addr(t), API: 7000}) // this node looks for it there
+	a.enroll(t, gossip.MemberRecord{Name: "n2", Number: 7, Machine: "x", Address: loopback.Addr(t), API: 7000}) // this node looks for it there
 	if err := a.updateFailover(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}

@@ -52,7 +52,7 @@ func (n *Node) dnsComponent(keys *pki.Bundle, agent *gossip.Agent, pods podNetwo
 
 func (n *Node) serveDNS(ctx context.Context, keys *pki.Bundle, listen []netip.Addr, suspicion func(netip.Addr) int, ready func()) error {
 	cfg := dns.DefaultConfig()
-	cfg.Listen, cfg.Service, cfg.Doubt = listen, n.cfg.dnsServiceIPs(), suspicion
+	cfg.Listen, cfg.Service, cfg.Suspicion = listen, n.cfg.dnsServiceIPs(), suspicion
 	cfg.NodeName, cfg.Domain, cfg.Kubeconfig, cfg.Log = n.cfg.NodeName, n.cfg.ClusterDomain, keys.DNS, n.log
 	cfg.StateDir = filepath.Join(n.cfg.DataDir, "dns")
 	cfg.RestoreKlog = func() { redirectUpstreamLogs(n.log) }
@@ -79,7 +79,7 @@ func (n *Node) serveDNS(ctx context.Context, keys *pki.Bundle, listen []netip.Ad
 type addressHealth struct {
 	agent    *gossip.Agent
 	networks func() map[string][]netip.Prefix
-	members  atomic.Pointer[map[string]proxy.Doubt]
+	members  atomic.Pointer[map[string]proxy.Reachability]
 }
 
 func newAddressHealth(agent *gossip.Agent, networks func() map[string][]netip.Prefix) *addressHealth {
@@ -112,7 +112,7 @@ func (d *addressHealth) of(addr netip.Addr) int {
 
 // suspicionOf searches the networks of the suspect and dead members, which are few. It returns 0
 // for any other address.
-func suspicionOf(addr netip.Addr, members map[string]proxy.Doubt, networks map[string][]netip.Prefix) proxy.Doubt {
+func suspicionOf(addr netip.Addr, members map[string]proxy.Reachability, networks map[string][]netip.Prefix) proxy.Reachability {
 	for name, level := range members {
 		for _, network := range networks[name] {
 			if network.Contains(addr) {

@@ -18,8 +18,8 @@ func TestSuspicionOf(t *testing.T) {
 			networks[name] = append(networks[name], netip.MustParsePrefix(text))
 		}
 	}
-	members := map[string]proxy.Doubt{"n1": proxy.Suspect, "n3": proxy.Dead, "n4": proxy.Dead}
-	for text, want := range map[string]proxy.Doubt{
+	members := map[string]proxy.Reachability{"n1": proxy.Suspect, "n3": proxy.Dead, "n4": proxy.Dead}
+	for text, want := range map[string]proxy.Reachability{
 		"10.42.1.7":  proxy.Suspect,
 		"fd00:1::7":  proxy.Suspect,
 		"192.0.2.1":  proxy.Suspect,

@@ -9,7 +9,6 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/store"
-	"github.com/mootkube/moot/node/join"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/net/wireguard"
 )
@@ -23,7 +22,7 @@ func (c *Config) encrypts() bool {
 
 // publicKey returns this node's WireGuard key and port for the member record, or nil if the node
 // does not encrypt.
-func (c *Config) publicKey(m *membership) (*join.Encryption, error) {
+func (c *Config) publicKey(m *membership) (*gossip.Encryption, error) {
 	if !c.encrypts() || !wireguard.Supported() {
 		return nil, nil
 	}
@@ -31,7 +30,7 @@ func (c *Config) publicKey(m *membership) (*join.Encryption, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &join.Encryption{Key: key.PublicKey().String(), Port: c.EncryptionPort, NodeTraffic: m.NodeTraffic || c.Encryption != mootnet.EncryptAuto}, nil
+	return &gossip.Encryption{Key: key.PublicKey().String(), Port: c.EncryptionPort, NodeTraffic: m.NodeTraffic || c.Encryption != mootnet.EncryptAuto}, nil
 }
 
 // configureEncryption makes the pod network encrypt traffic to the members in the member list.

@@ -20,7 +20,7 @@ func (n *Node) kubeletComponent(keys *pki.Bundle, members *gossip.Agent, admit k
 	cfg := kubelet.DefaultConfig()
 	cfg.Log, cfg.NodeName, cfg.NodeIPs = n.log, n.cfg.NodeName, n.cfg.nodeIPs()
 	cfg.CloudProvider = n.cfg.CloudProvider
-	cfg.GuardFile = filepath.Join(n.cfg.DataDir, "kubelet-starts")
+	cfg.CrashLoopFile = filepath.Join(n.cfg.DataDir, "kubelet-starts")
 	// The kubelet recognizes CRI-O by the socket's path.
 	cfg.RuntimeSocket, cfg.Kubeconfig = cmp.Or(n.cfg.externalRuntime(), n.cfg.RuntimeSocket()), keys.Kubelet
 	cfg.ClientCA, cfg.ServingCert, cfg.ServingKey = keys.CA.Cert, keys.KubeletServing.Cert, keys.KubeletServing.Key

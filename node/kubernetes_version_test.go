@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/node/api"
-	"github.com/mootkube/moot/node/join"
 )
 
 // A node serves a newer Kubernetes, from its next start on, once all members have it.
@@ -19,7 +19,7 @@ func TestRaiseKubernetes(t *testing.T) {
 	for _, c := range []struct {
 		other, want int
 	}{{older, older}, {api.Minor(), api.Minor()}, {api.Minor() + 1, api.Minor()}} {
-		a.enroll(t, join.Registration{Name: "n2", Number: 2, Machine: "x", Kubernetes: c.other})
+		a.enroll(t, gossip.MemberRecord{Name: "n2", Number: 2, Machine: "x", Kubernetes: c.other})
 		if err := a.raiseKubernetes(t.Context(), a.replica, a.member); err != nil || a.member.Kubernetes != c.want {
 			t.Errorf("with a member that has 1.%d the next start serves 1.%d, want 1.%d: %v", c.other, a.member.Kubernetes, c.want, err)
 		}

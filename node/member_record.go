@@ -34,7 +34,7 @@ func (n *Node) register(ctx context.Context, r *replica, m *membership) error {
 	n.memberMu.Lock()
 	number := m.Number
 	n.memberMu.Unlock()
-	settled, err := r.registry.Settle(ctx, join.Self{
+	settled, err := r.registry.UpdateSelf(ctx, join.Self{
 		Name: m.Name, Machine: machine, Number: number,
 		Address: n.cfg.peerAddr(), API: n.cfg.APIPort, Version: Version, Kubernetes: api.Minor(), Encryption: encryption,
 	}, n.newMember)

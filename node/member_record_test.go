@@ -14,7 +14,6 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/crdt"
-	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/testbed/loopback"
 )
@@ -67,7 +66,7 @@ func newAlone(t *testing.T) *alone {
 }
 
 // enroll writes a member record, as the other side of a partition would.
-func (a *alone) enroll(t *testing.T, reg join.Registration) {
+func (a *alone) enroll(t *testing.T, reg gossip.MemberRecord) {
 	t.Helper()
 	value, err := json.Marshal(reg)
 	if err != nil {
@@ -81,11 +80,11 @@ func TestNumberGivenTwice(t *testing.T) {
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
-	a.enroll(t, join.Registration{Name: "n0", Number: firstNumber, Machine: "x", Joined: time.Now().Add(time.Hour)})
+	a.enroll(t, gossip.MemberRecord{Name: "n0", Number: firstNumber, Machine: "x", Joined: time.Now().Add(time.Hour)})
 	if err := a.register(t.Context(), a.replica, a.member); err != nil || a.member.Number != firstNumber {
 		t.Errorf("the older gave way: %d, %v", a.member.Number, err)
 	}
-	a.enroll(t, join.Registration{Name: "n2", Number: firstNumber, Machine: "x", Joined: time.Now().Add(-time.Hour)})
+	a.enroll(t, gossip.MemberRecord{Name: "n2", Number: firstNumber, Machine: "x", Joined: time.Now().Add(-time.Hour)})
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
@@ -120,7 +119,7 @@ func TestRemovedWhileItRan(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.newMember = false
-	a.enroll(t, join.Registration{Name: "n2", Number: 7, Machine: "x", Joined: time.Now()})
+	a.enroll(t, gossip.MemberRecord{Name: "n2", Number: 7, Machine: "x", Joined: time.Now()})
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
@@ -130,7 +129,7 @@ func TestRemovedWhileItRan(t *testing.T) {
 	if err := a.register(t.Context(), a.replica, a.member); !isRemoved(err) {
 		t.Errorf("after its removal: %v", err)
 	}
-	a.enroll(t, join.Registration{Name: "n1", Number: 7, Machine: "another", Joined: time.Now()})
+	a.enroll(t, gossip.MemberRecord{Name: "n1", Number: 7, Machine: "another", Joined: time.Now()})
 	if err := a.register(t.Context(), a.replica, a.member); !isRemoved(err) {
 		t.Errorf("with its name given away: %v", err)
 	}

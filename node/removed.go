@@ -195,7 +195,7 @@ func (n *Node) removeMember(ctx context.Context, r *replica, name string, force 
 			return err
 		}
 	}
-	if err := r.registry.Lock(ctx, name); err != nil {
+	if err := r.registry.LockOut(ctx, name); err != nil {
 		return err
 	}
 	if err := n.lockOut(ctx, r); err != nil {

@@ -71,8 +71,8 @@ func (r *Reset) before() reset.Directories {
 	return reset.ReadDirectories(filepath.Join(r.Config.DataDir, directoriesFile))
 }
 
-// Remains lists everything that the node has on this machine, in removal order. It changes nothing.
-func (r *Reset) Remains(ctx context.Context) ([]reset.Item, error) {
+// Leftovers lists everything that the node has on this machine, in removal order. It changes nothing.
+func (r *Reset) Leftovers(ctx context.Context) ([]reset.Item, error) {
 	if err := r.check(); err != nil {
 		return nil, err
 	}
@@ -151,7 +151,7 @@ func removeItems(ctx context.Context, items []reset.Item, say func(string)) erro
 // outside lists the node's leftovers outside its own directories.
 func (r *Reset) outside(ctx context.Context) ([]reset.Item, error) {
 	containers, network := r.Config.containers(), mootnet.DefaultConfig()
-	pods, err := runtime.Remains(containers)
+	pods, err := runtime.Leftovers(containers)
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +164,7 @@ func (r *Reset) outside(ctx context.Context) ([]reset.Item, error) {
 		pods = append(pods, reset.Item{Name: "the fence process", Remove: func(ctx context.Context) error { return fence.Stop(ctx, dir) }})
 	}
 	network.ClusterCIDRs = r.clusterCIDRs(network.CNIConfFile)
-	connections, err := mootnet.Remains(ctx, network)
+	connections, err := mootnet.Leftovers(ctx, network)
 	if err != nil {
 		return nil, err
 	}
@@ -222,7 +222,7 @@ func (r *Reset) external(ctx context.Context) ([]reset.Item, error) {
 			return nil, err
 		}
 	}
-	return found.Remains(ctx)
+	return found.Leftovers(ctx)
 }
 
 // otherKubeletRuns reports whether a kubelet other than this node's is running.
@@ -257,11 +257,11 @@ func (r *Reset) shared(containers runtime.Config) ([]reset.Item, error) {
 			return nil, err
 		}
 	}
-	items, err := kubelet.Remains(cfg)
+	items, err := kubelet.Leftovers(cfg)
 	if err != nil {
 		return nil, err
 	}
-	services, err := proxy.Remains(proxy.DefaultConfig().Pins)
+	services, err := proxy.Leftovers(proxy.DefaultConfig().Pins)
 	if err != nil {
 		return nil, err
 	}

@@ -104,7 +104,7 @@ func TestResetLeavesOthersAlone(t *testing.T) {
 	}
 	r := Reset{Config: DefaultConfig()}
 	for range 2 {
-		items, err := r.Remains(t.Context())
+		items, err := r.Leftovers(t.Context())
 		if err != nil || len(items) > 0 {
 			t.Errorf("listed, %v:\n%s", err, names(items))
 		}
@@ -194,7 +194,7 @@ func TestResetRemovesTheNode(t *testing.T) {
 
 	r := Reset{Config: cfg}
 	visible := slices.DeleteFunc(slices.Clone(ours), func(path string) bool { return !exists(path) }) // not below a mount
-	items, err := r.Remains(t.Context())
+	items, err := r.Leftovers(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -221,7 +221,7 @@ func TestResetRemovesTheNode(t *testing.T) {
 	if _, err := netlink.LinkByName(standIn); err == nil {
 		t.Error("the stand-in interface is there")
 	}
-	if items, err = r.Remains(context.Background()); err != nil || len(items) > 0 {
+	if items, err = r.Leftovers(context.Background()); err != nil || len(items) > 0 {
 		t.Errorf("still listed, %v:\n%s", err, names(items))
 	}
 }
@@ -256,7 +256,7 @@ func TestResetKnowsItsDirectories(t *testing.T) {
 	for dir, want := range map[string]string{"/var/home": "", "/var/srv": "photos", "srv": "absolute", "": "absolute"} {
 		r := Reset{Config: DefaultConfig()}
 		r.Config.DataDir = dir
-		items, err := r.Remains(t.Context())
+		items, err := r.Leftovers(t.Context())
 		if len(items) > 0 {
 			t.Errorf("%q: listed:\n%s", dir, names(items))
 		}

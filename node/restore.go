@@ -291,7 +291,7 @@ func fillStore(ctx context.Context, cfg Config, in *backup.Reader, material pki.
 	if keys, err = copyKeys(ctx, db, in, material, say); err != nil {
 		return keys, err
 	}
-	_, err = join.NewRegistry(db, time.Now).Settle(ctx, join.Self{
+	_, err = join.NewRegistry(db, time.Now).UpdateSelf(ctx, join.Self{
 		Name: cfg.NodeName, Machine: machine, Number: firstNumber, Version: Version,
 	}, true)
 	return keys, err

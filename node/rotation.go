@@ -122,7 +122,7 @@ func (f fullRotation) Prepare(ctx context.Context) ([]string, error) {
 
 // checkAllCanRotate returns an error for each member that would block a full rotation. A member
 // that is down may be the lost machine itself, which would receive the new keys if it came back.
-func checkAllCanRotate(registered []join.Registration, members []gossip.Member) error {
+func checkAllCanRotate(registered []gossip.MemberRecord, members []gossip.Member) error {
 	var errs []error
 	for _, r := range registered {
 		switch {

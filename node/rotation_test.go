@@ -13,12 +13,11 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/node/backup"
-	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/pki"
 )
 
 func TestFullRotationNeedsAllMembers(t *testing.T) {
-	registered := []join.Registration{{Name: "n1", FullRotation: true}, {Name: "old"}, {Name: "dead", FullRotation: true}, {Name: "joining"}}
+	registered := []gossip.MemberRecord{{Name: "n1", FullRotation: true}, {Name: "old"}, {Name: "dead", FullRotation: true}, {Name: "joining"}}
 	members := []gossip.Member{{Name: "n1", State: gossip.StateAlive}, {Name: "old", State: gossip.StateAlive}, {Name: "dead", State: gossip.StateDead}}
 	if err := checkAllCanRotate(registered[:1], members); err != nil {
 		t.Error(err)

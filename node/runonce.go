@@ -104,7 +104,7 @@ func (n *Node) primaryComponent(r *replica) component {
 }
 
 // voters returns all members, and the names of those whose version has no primary component.
-func voters(list []join.Registration) (members []primary.Member, older []string) {
+func voters(list []gossip.MemberRecord) (members []primary.Member, older []string) {
 	for _, m := range list {
 		members = append(members, primary.Member{Name: m.Name, ID: machineKey(m.Machine)})
 		if !m.RunOnce {
@@ -120,7 +120,7 @@ func (n *Node) fenceComponent(keys *pki.Bundle, o *runOnce) (component, *once.Po
 	if err != nil {
 		return component{}, nil, err
 	}
-	pods, err := once.New(once.Config{Node: n.cfg.NodeName, Client: client, Locks: o.locks, Component: o.agent, Program: n.helperProgram(), Log: n.log})
+	pods, err := once.New(once.Config{Node: n.cfg.NodeName, Client: client, Locks: o.locks, Component: o.agent, Binary: n.helperProgram(), Log: n.log})
 	if err != nil {
 		return component{}, nil, err
 	}

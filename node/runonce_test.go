@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/primary"
-	"github.com/mootkube/moot/node/join"
 )
 
 // Every later version has to read this.
@@ -49,7 +49,7 @@ func TestPrimaryFile(t *testing.T) {
 }
 
 func TestOlderMembersAreNamed(t *testing.T) {
-	members, older := voters([]join.Registration{{Name: "n1", Machine: "a", RunOnce: true}, {Name: "n2", Machine: "b"}})
+	members, older := voters([]gossip.MemberRecord{{Name: "n1", Machine: "a", RunOnce: true}, {Name: "n2", Machine: "b"}})
 	if len(members) != 2 || !slices.Equal(older, []string{"n2"}) {
 		t.Errorf("members %v, older %v", members, older)
 	}

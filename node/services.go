@@ -40,8 +40,8 @@ func (n *Node) proxyComponent(keys *pki.Bundle, agent *gossip.Agent) (component,
 	for _, ip := range n.cfg.nodeIPs() {
 		api = append(api, netip.AddrPortFrom(ip, n.cfg.apiAddr().Port()))
 	}
-	cfg.Homes = []balance.Home{{Service: apiService(), Own: api, Serving: true}, {Service: dnsService()}}
-	cfg.Doubts = func() map[string]proxy.Doubt { return unreachableMembers(agent.Members()) }
+	cfg.NodeLocal = []balance.NodeLocalService{{Service: apiService(), Own: api, Serving: true}, {Service: dnsService()}}
+	cfg.Unreachable = func() map[string]proxy.Reachability { return unreachableMembers(agent.Members()) }
 	cfg.DeadAPIs = func() []netip.AddrPort { return deadAPIs(agent.Members()) }
 	p, err := proxy.New(cfg)
 	if err != nil {
@@ -104,7 +104,7 @@ func announcersOf(members []gossip.Member) []announce.Member {
 	out := make([]announce.Member, 0, len(members))
 	for _, m := range members {
 		out = append(out, announce.Member{
-			Name: m.Name, Birth: strconv.FormatUint(uint64(m.StartTime), 36), Alive: m.Self || m.State == gossip.StateAlive,
+			Name: m.Name, StartTime: strconv.FormatUint(uint64(m.StartTime), 36), Alive: m.Self || m.State == gossip.StateAlive,
 		})
 	}
 	return out
@@ -112,8 +112,8 @@ func announcersOf(members []gossip.Member) []announce.Member {
 
 // unreachableMembers returns the members that are suspect, dead or have left. Their pods should get
 // no traffic.
-func unreachableMembers(members []gossip.Member) map[string]proxy.Doubt {
-	out := map[string]proxy.Doubt{}
+func unreachableMembers(members []gossip.Member) map[string]proxy.Reachability {
+	out := map[string]proxy.Reachability{}
 	for _, m := range members {
 		switch {
 		case m.Self:

@@ -68,7 +68,7 @@ type resetRun struct {
 }
 
 func (r *resetRun) run(ctx context.Context, in io.Reader, out io.Writer) error {
-	items, err := r.Remains(ctx)
+	items, err := r.Leftovers(ctx)
 	if err != nil {
 		return err
 	}

@@ -36,8 +36,8 @@ type Host struct {
 	sources []netip.Addr // source addresses of the default routes
 }
 
-// Look reads this machine's addresses. It sends no packets.
-func Look() (Host, error) {
+// ReadHost reads this machine's addresses. It sends no packets.
+func ReadHost() (Host, error) {
 	list, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	for range 3 {
 		if !errors.Is(err, netlink.ErrDumpInterrupted) {

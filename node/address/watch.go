@@ -108,7 +108,7 @@ func (w Watcher) run(ctx context.Context, ready func(), d delays, watch func(con
 
 // look reads the host's addresses and acts on them.
 func (w Watcher) look(s *state) error {
-	host, err := Look()
+	host, err := ReadHost()
 	if err != nil {
 		return err
 	}

@@ -248,7 +248,7 @@ func TestTemporaryAddressIsNotChosen(t *testing.T) {
 	}
 	var host Host
 	sendsFromTemporary := func() bool {
-		if host, err = Look(); err != nil {
+		if host, err = ReadHost(); err != nil {
 			t.Fatal(err)
 		}
 		return slices.ContainsFunc(host.entries, func(e entry) bool {

@@ -42,9 +42,9 @@ type Config struct {
 	// that belong to another history are told by it. Without it all of them are
 	// taken for this node's own.
 	Revision func() int64
-	// Holds reports whether a revision is one of the history that all members share, and
+	// InSharedHistory reports whether a revision is one of the history that all members share, and
 	// whether they share one. Nil: they do not.
-	Holds func(revision int64) (holds, shared bool)
+	InSharedHistory func(revision int64) (holds, shared bool)
 
 	// Cluster tells this cluster from all others, for good, and is the same on
 	// all its nodes. What every API server makes by itself gets its UID from it;

@@ -162,7 +162,7 @@ func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas
 	config.KubeAPIs.ControlPlane.Generic.DisabledPostStartHooks.Insert("peer-endpoint-reconciler-controller")
 	// The aggregator is the head of the chain: its handlers see each request.
 	head := &config.Aggregator.GenericConfig.Config
-	resources := &guard{newest: func() crdt.Revision { return crdt.Revision(s.cfg.Revision()) }, holds: s.cfg.Holds, catchUp: s.cfg.CatchUp}
+	resources := &versionFilter{newest: func() crdt.Revision { return crdt.Revision(s.cfg.Revision()) }, holds: s.cfg.InSharedHistory, catchUp: s.cfg.CatchUp}
 	if s.cfg.Revision != nil {
 		resources.install(head)
 	}

@@ -24,7 +24,7 @@ import (
 // resource version. Upstream waits equally long for a future resource version.
 const catchUpWithin = 3 * time.Second
 
-// guard is the resource version filter in front of all resources. A foreign resource version is one
+// versionFilter is the resource version filter in front of all resources. A foreign resource version is one
 // that is not from this node's history. Upstream would resolve it to the wrong state, or wait for
 // it forever. The filter answers such a request as expired, which every client can recover from, or
 // serves the newest state where the request allows that.
@@ -32,7 +32,7 @@ const catchUpWithin = 3 * time.Second
 // It runs after authentication and authorization, so it reveals nothing to other callers. Resource
 // versions in request bodies need no filter: they differ from the object's version and cause a
 // conflict.
-type guard struct {
+type versionFilter struct {
 	newest  func() crdt.Revision
 	holds   func(revision int64) (holds, shared bool) // nil if members share no history
 	catchUp func(context.Context, crdt.Revision)
@@ -42,19 +42,19 @@ type guard struct {
 }
 
 // install adds the filter to head, the first server in the delegation chain.
-func (g *guard) install(head *genericapiserver.Config) {
+func (g *versionFilter) install(head *genericapiserver.Config) {
 	around := head.BuildHandlerChainFunc
 	head.BuildHandlerChainFunc = func(resources http.Handler, c *genericapiserver.Config) http.Handler {
 		return around(g.before(resources), c)
 	}
 }
 
-func (g *guard) learnServices(server *aggregator.APIAggregator) {
+func (g *versionFilter) learnServices(server *aggregator.APIAggregator) {
 	lister := server.APIRegistrationInformers.Apiregistration().V1().APIServices().Lister()
 	g.services.Store(&lister)
 }
 
-func (g *guard) before(next http.Handler) http.Handler {
+func (g *versionFilter) before(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		info, ok := request.RequestInfoFrom(r.Context())
 		if r.URL.RawQuery == "" || !ok || !takesResourceVersion(info) || g.isAggregated(info) {
@@ -88,7 +88,7 @@ func (g *guard) before(next http.Handler) http.Handler {
 }
 
 // foreign returns the test for resource versions that are not from this node's current history.
-func (g *guard) foreign() foreign {
+func (g *versionFilter) foreign() foreign {
 	if g.holds != nil {
 		if _, shared := g.holds(0); shared {
 			return func(r crdt.Revision) bool {
@@ -102,7 +102,7 @@ func (g *guard) foreign() foreign {
 
 // wait gives this node time to catch up with the other node, so that the client does not see older
 // data. During a partition it times out.
-func (g *guard) wait(ctx context.Context, to crdt.Revision) {
+func (g *versionFilter) wait(ctx context.Context, to crdt.Revision) {
 	if g.catchUp == nil || to.Node() == g.newest().Node() {
 		return
 	}
@@ -131,7 +131,7 @@ func takesResourceVersion(info *request.RequestInfo) bool {
 }
 
 // isAggregated reports whether an aggregated API server serves the request's group.
-func (g *guard) isAggregated(info *request.RequestInfo) bool {
+func (g *versionFilter) isAggregated(info *request.RequestInfo) bool {
 	services := g.services.Load()
 	if services == nil || info.APIGroup == "" {
 		return false

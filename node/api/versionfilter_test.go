@@ -21,7 +21,7 @@ import (
 
 // ask sends a request through g. It returns the query that reaches the resources, or "" if the
 // filter answered.
-func ask(t *testing.T, g *guard, method, target string) (query string, answer *httptest.ResponseRecorder) {
+func ask(t *testing.T, g *versionFilter, method, target string) (query string, answer *httptest.ResponseRecorder) {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), method, target, nil)
 	info, err := genericapiserver.NewRequestInfoResolver(&genericapiserver.Config{LegacyAPIGroupPrefixes: sets.NewString("/api")}).NewRequestInfo(r)
@@ -36,7 +36,7 @@ func ask(t *testing.T, g *guard, method, target string) (query string, answer *h
 
 func TestVersionFilter(t *testing.T) {
 	var waited []crdt.Revision
-	g := &guard{
+	g := &versionFilter{
 		newest:  func() crdt.Revision { return revision(7, 30) },
 		catchUp: func(_ context.Context, r crdt.Revision) { waited = append(waited, r) },
 	}
@@ -97,7 +97,7 @@ func TestVersionFilter(t *testing.T) {
 }
 
 func TestVersionFilterAnswersExpired(t *testing.T) {
-	g := &guard{newest: func() crdt.Revision { return revision(7, 30) }}
+	g := &versionFilter{newest: func() crdt.Revision { return revision(7, 30) }}
 	query, answer := ask(t, g, "GET", fmt.Sprintf("/apis/apps/v1/deployments?resourceVersionMatch=Exact&resourceVersion=%d", revision(8, 0)))
 	var status metav1.Status
 	if err := json.Unmarshal(answer.Body.Bytes(), &status); err != nil {

@@ -17,9 +17,9 @@ type Config struct {
 	Kubeconfig string       // of a member of pki.GroupDNS, see [Objects]
 	StateDir   string       // where the last configuration that loaded is kept
 	ResolvConf []string     // resolver configurations of the host, best first
-	// Doubt rates the reachability of the node that has an address: 0 is reachable, and higher is
+	// Suspicion rates the reachability of the node that has an address: 0 is reachable, and higher is
 	// worse. It is called for every address in an answer for the cluster's zones.
-	Doubt func(netip.Addr) int
+	Suspicion func(netip.Addr) int
 	// Idle, if set, receives the error of each failed attempt to start serving, for example because
 	// another program has the port.
 	Idle func(error)
@@ -35,7 +35,7 @@ func DefaultConfig() Config {
 		Domain:     "cluster.local",
 		StateDir:   "/var/lib/moot/dns",
 		ResolvConf: HostResolvConfs(),
-		Doubt:      func(netip.Addr) int { return 0 },
+		Suspicion:  func(netip.Addr) int { return 0 },
 		Log:        slog.Default(),
 	}
 }
@@ -63,7 +63,7 @@ func (c *Config) Validate() error {
 			add("path %q: must be absolute", path)
 		}
 	}
-	if c.Doubt == nil || c.Log == nil {
+	if c.Suspicion == nil || c.Log == nil {
 		add("reachability function or logger: not set")
 	}
 	return errors.Join(errs...)

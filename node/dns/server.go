@@ -68,7 +68,7 @@ func (s *Server) Run(ctx context.Context, ready func()) (err error) {
 	source.start(ctx)
 
 	defer func() { err = errors.Join(err, s.relays.keep(nil)) }()
-	dns := newInstance(s.cfg.StateDir, s.cfg.Doubt, s.cfg.RestoreKlog)
+	dns := newInstance(s.cfg.StateDir, s.cfg.Suspicion, s.cfg.RestoreKlog)
 	defer func() { err = errors.Join(err, dns.stop()) }()
 	if !source.waitSynced(ctx, waitConfig) {
 		s.cfg.Log.Warn("DNS configuration cannot be read from the API yet, starting without it")

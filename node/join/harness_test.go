@@ -114,7 +114,7 @@ func newMemberFor(t testing.TB) *member {
 	}
 	m.tokens, m.registry = NewTokens(m.store, m.clock.now), NewRegistry(m.store, m.clock.now)
 	addr := netip.MustParseAddrPort("192.0.2.1:7443")
-	if _, err := m.registry.Settle(t.Context(), Self{Name: "n1", Machine: "the first machine's secret", Address: addr, Version: "0.1.0"}, true); err != nil {
+	if _, err := m.registry.UpdateSelf(t.Context(), Self{Name: "n1", Machine: "the first machine's secret", Address: addr, Version: "0.1.0"}, true); err != nil {
 		t.Fatal(err)
 	}
 	m.live = []Live{{Name: "n1", Address: addr}}

@@ -24,12 +24,6 @@ func Members() store.RangeRequest { return prefixRange(gossip.MembersPrefix) }
 // firstNumber is the node number of a cluster's first member.
 const firstNumber crdt.NodeNumber = 1
 
-// Registration is an alias of [gossip.MemberRecord].
-type Registration = gossip.MemberRecord
-
-// Encryption is an alias of [gossip.Encryption].
-type Encryption = gossip.Encryption
-
 // Registry reads and writes the member records. It is safe for concurrent use, also on several
 // members. If both sides of a partition assigned the same name or number, [Registry.Settle]
 // resolves the conflict.
@@ -78,14 +72,14 @@ var ErrNameTaken = errors.New("another machine has this node's name in the clust
 // ErrRemoved means that this node is no longer a member.
 var ErrRemoved = errors.New("this node was removed from the cluster")
 
-// Settle updates this node's member record and returns it. Call it at startup, and again after
+// UpdateSelf updates this node's member record and returns it. Call it at startup, and again after
 // member records were merged in from the other side of a partition.
 //
 // If an older member has the same number, this node takes a new one, and the result's Number
-// differs from self's. If an older member has the same name, Settle returns [ErrNameTaken]. If this
+// differs from self's. If an older member has the same name, UpdateSelf returns [ErrNameTaken]. If this
 // node was removed, it returns [ErrRemoved]. Set entering if the node founded or joined the cluster
 // in this start, because its record may not have reached the local replica yet.
-func (r *Registry) Settle(ctx context.Context, self Self, entering bool) (gossip.MemberRecord, error) {
+func (r *Registry) UpdateSelf(ctx context.Context, self Self, entering bool) (gossip.MemberRecord, error) {
 	all, err := r.List(ctx)
 	if err != nil {
 		return gossip.MemberRecord{}, err

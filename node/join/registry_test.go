@@ -32,33 +32,33 @@ func TestSettle(t *testing.T) {
 	self := Self{Name: "n1", Machine: "mine", Address: netip.MustParseAddrPort("192.0.2.1:7443"), API: 6443, Version: "0.1.0"}
 
 	// A cluster's first member that was killed before it was registered.
-	reg, err := r.Settle(t.Context(), self, false)
+	reg, err := r.UpdateSelf(t.Context(), self, false)
 	if err != nil || reg.Number != firstNumber || reg.Machine == "mine" || !reg.Joined.Equal(now) {
 		t.Fatalf("first member %+v: %v", reg, err)
 	}
 	self.Number, self.Address = reg.Number, netip.MustParseAddrPort("192.0.2.9:7443")
-	if reg, err = r.Settle(t.Context(), self, false); err != nil || reg.Address != self.Address || reg.Number != firstNumber {
+	if reg, err = r.UpdateSelf(t.Context(), self, false); err != nil || reg.Address != self.Address || reg.Number != firstNumber {
 		t.Errorf("at another address %+v: %v", reg, err)
 	}
 
 	// The other side of a partition gave our number to a machine too: the younger,
 	// by the time of joining, takes another.
 	register(t, r.store, gossip.MemberRecord{Name: "n0", Number: firstNumber, Machine: "x", Joined: now.Add(time.Hour)})
-	if reg, err = r.Settle(t.Context(), self, false); err != nil || reg.Number != firstNumber {
+	if reg, err = r.UpdateSelf(t.Context(), self, false); err != nil || reg.Number != firstNumber {
 		t.Errorf("the older gave way: %+v, %v", reg, err)
 	}
 	register(t, r.store, gossip.MemberRecord{Name: "n2", Number: firstNumber, Machine: "x", Joined: now.Add(-time.Hour)})
-	if reg, err = r.Settle(t.Context(), self, false); err != nil || reg.Number == firstNumber {
+	if reg, err = r.UpdateSelf(t.Context(), self, false); err != nil || reg.Number == firstNumber {
 		t.Errorf("the younger did not give way: %+v, %v", reg, err)
 	}
 	moved := reg.Number
-	if reg, err = r.Settle(t.Context(), self, false); err != nil || reg.Number != moved {
+	if reg, err = r.UpdateSelf(t.Context(), self, false); err != nil || reg.Number != moved {
 		t.Errorf("the number changed again: %+v, %v", reg, err)
 	}
 
 	// And our name, and theirs won.
 	register(t, r.store, gossip.MemberRecord{Name: "n1", Number: 7, Machine: "theirs", Joined: now.Add(-time.Hour), Address: self.Address})
-	if _, err = r.Settle(t.Context(), self, false); !errors.Is(err, ErrNameTaken) {
+	if _, err = r.UpdateSelf(t.Context(), self, false); !errors.Is(err, ErrNameTaken) {
 		t.Errorf("the name is another's: %v", err)
 	}
 	if removed, err := r.Remove(t.Context(), "n1"); err != nil || !removed {
@@ -67,11 +67,11 @@ func TestSettle(t *testing.T) {
 	if removed, err := r.Remove(t.Context(), "n1"); err != nil || removed {
 		t.Errorf("remove again: %v, %v", removed, err)
 	}
-	if _, err := r.Settle(t.Context(), self, false); !errors.Is(err, ErrRemoved) {
+	if _, err := r.UpdateSelf(t.Context(), self, false); !errors.Is(err, ErrRemoved) {
 		t.Errorf("a member that was removed: %v", err)
 	}
 	self.Number = 4711
-	if reg, err := r.Settle(t.Context(), self, true); err != nil || reg.Number != 4711 {
+	if reg, err := r.UpdateSelf(t.Context(), self, true); err != nil || reg.Number != 4711 {
 		t.Errorf("a machine that joined just now: %+v, %v", reg, err)
 	}
 }

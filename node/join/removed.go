@@ -25,9 +25,9 @@ type Removal struct {
 // RemovedMachines returns the key range of the removed machines.
 func RemovedMachines() store.RangeRequest { return prefixRange(removedPrefix) }
 
-// Lock locks a member's machine out of the cluster by recording it as removed. It does nothing if
+// LockOut locks a member's machine out of the cluster by recording it as removed. It does nothing if
 // there is no member record with that name.
-func (r *Registry) Lock(ctx context.Context, name string) error {
+func (r *Registry) LockOut(ctx context.Context, name string) error {
 	all, err := r.List(ctx)
 	if err != nil {
 		return err

@@ -19,9 +19,9 @@ type Config struct {
 	// CloudProvider says who completes the Node once it is registered.
 	CloudProvider CloudProvider
 
-	RootDir    string // kubelet's own directory; CSI drivers expect the default
-	PodLogsDir string // log files of containers; log agents expect the default
-	GuardFile  string // state file of the [CrashLoopLimiter]; empty disables it
+	RootDir       string // kubelet's own directory; CSI drivers expect the default
+	PodLogsDir    string // log files of containers; log agents expect the default
+	CrashLoopFile string // state file of the [CrashLoopLimiter]; empty disables it
 
 	Listen netip.AddrPort // where the kubelet API listens
 

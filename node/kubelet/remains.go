@@ -60,9 +60,9 @@ func (c *Config) Serves() bool {
 	return errors.Is(err, syscall.EADDRINUSE)
 }
 
-// Remains lists what a kubelet leaves on the machine besides its directories: the cgroups of pods,
+// Leftovers lists what a kubelet leaves on the machine besides its directories: the cgroups of pods,
 // including orphaned processes.
-func Remains(cfg Config) ([]reset.Item, error) {
+func Leftovers(cfg Config) ([]reset.Item, error) {
 	groups, err := cfg.podCgroups()
 	if err != nil || len(groups) == 0 {
 		return nil, err

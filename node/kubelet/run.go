@@ -41,7 +41,7 @@ func New(cfg Config) (*Kubelet, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Kubelet{cfg: cfg, server: server, limiter: NewCrashLoopLimiter(cfg.GuardFile, fingerprint(server))}, nil
+	return &Kubelet{cfg: cfg, server: server, limiter: NewCrashLoopLimiter(cfg.CrashLoopFile, fingerprint(server))}, nil
 }
 
 // fingerprint changes whenever the kubelet's settings do.

@@ -8,7 +8,7 @@ import (
 // A start that fails with an error counts like one that ends the process.
 func TestFailedStartsAreCounted(t *testing.T) {
 	cfg := testConfig(t)
-	cfg.GuardFile = filepath.Join(t.TempDir(), "starts")
+	cfg.CrashLoopFile = filepath.Join(t.TempDir(), "starts")
 	cfg.Kubeconfig = filepath.Join(t.TempDir(), "missing")
 	for i := range crashLimit + 1 {
 		k, err := New(cfg)

@@ -27,10 +27,10 @@ var (
 	ownTables  = []string{host.Table, overlayFilterTable}
 )
 
-// Remains lists the leftovers of the agent and the plugin on this host: interfaces, addresses,
+// Leftovers lists the leftovers of the agent and the plugin on this host: interfaces, addresses,
 // routes, firewall rules and files. It uses only the cluster CIDRs and the paths of cfg. Before
 // they are removed, pods must be gone or use another CNI plugin.
-func Remains(ctx context.Context, cfg Config) ([]reset.Item, error) {
+func Leftovers(ctx context.Context, cfg Config) ([]reset.Item, error) {
 	var items []reset.Item
 	add := func(name string, remove func(context.Context) error) {
 		items = append(items, reset.Item{Name: name, Remove: remove})

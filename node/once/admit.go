@@ -41,7 +41,7 @@ func (p *Pods) Admit(ctx context.Context, namespace, name, uid string) error {
 			return nil
 		}
 	}
-	return fence.Ensure(ctx, p.cfg.Program, p.cfg.Locks.dir)
+	return fence.Ensure(ctx, p.cfg.Binary, p.cfg.Locks.dir)
 }
 
 // lookUp finds a pod. This informer may be behind the kubelet's. For a pod that needs a lock,

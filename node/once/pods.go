@@ -46,7 +46,7 @@ type Config struct {
 	Client    kubernetes.Interface
 	Locks     *Locks
 	Component Component
-	Program   string // the binary that runs as the fence
+	Binary    string // the binary that runs as the fence
 	Log       *slog.Logger
 }
 
@@ -187,7 +187,7 @@ func (p *Pods) sync(ctx context.Context) error {
 		}
 	}
 	if guarded {
-		errs = append(errs, fence.Ensure(ctx, p.cfg.Program, p.cfg.Locks.dir))
+		errs = append(errs, fence.Ensure(ctx, p.cfg.Binary, p.cfg.Locks.dir))
 	}
 	return errors.Join(errs...)
 }

@@ -46,9 +46,9 @@ func Processes() ([]Process, error) {
 	return all, nil
 }
 
-// Near reports whether the process is in the same network and PID namespaces as this one. A process
+// InSameNamespaces reports whether the process is in the same network and PID namespaces as this one. A process
 // in a container, such as another node, is not.
-func (p Process) Near() bool {
+func (p Process) InSameNamespaces() bool {
 	for _, namespace := range []string{"net", "pid"} {
 		own, err := os.Readlink("/proc/self/ns/" + namespace)
 		if err != nil {

@@ -157,9 +157,9 @@ func RunningPods(cfg Config) (int, error) {
 	return len(shims), err
 }
 
-// Remains lists what a reset removes from the runtime: the network plugin and all pods. All pods
+// Leftovers lists what a reset removes from the runtime: the network plugin and all pods. All pods
 // are this node's, because a kubelet deletes any others.
-func (e External) Remains(ctx context.Context) ([]reset.Item, error) {
+func (e External) Leftovers(ctx context.Context) ([]reset.Item, error) {
 	ctx, cancel := context.WithTimeout(ctx, externalTimeout)
 	defer cancel()
 	var items []reset.Item

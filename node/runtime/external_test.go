@@ -55,7 +55,7 @@ func TestExternal(t *testing.T) {
 			t.Errorf("%d pods are counted, %v; want 1", running, err)
 		}
 	}
-	items, err := e.Remains(ctx)
+	items, err := e.Leftovers(ctx)
 	must(t, err)
 	if len(items) != 2 || !strings.HasPrefix(items[0].Name, "pods in containerd ") || items[1].Name != "network plugin "+n.cfg.CNIBinDir+"/moot" {
 		t.Fatalf("listed: %v", items)
@@ -65,7 +65,7 @@ func TestExternal(t *testing.T) {
 	}
 	pod.wantLog("server", "stopping")
 	wantClean(t, n)
-	if items, err = e.Remains(ctx); len(items) > 0 || err != nil {
+	if items, err = e.Leftovers(ctx); len(items) > 0 || err != nil {
 		t.Errorf("still listed: %v, %v", items, err)
 	}
 }

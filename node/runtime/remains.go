@@ -16,9 +16,9 @@ import (
 // remove.
 const stopTimeout = 10 * time.Second
 
-// Remains lists what a reset removes: running pods, and the runtime's files outside its data and
+// Leftovers lists what a reset removes: running pods, and the runtime's files outside its data and
 // state directories. It needs neither the server nor its databases.
-func Remains(cfg Config) ([]reset.Item, error) {
+func Leftovers(cfg Config) ([]reset.Item, error) {
 	shims, err := cfg.shims()
 	if err != nil {
 		return nil, err
@@ -41,7 +41,7 @@ func (c *Config) shims() ([]reset.Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	found := slices.DeleteFunc(all, func(p reset.Process) bool { return !c.isShim(p) || !p.Near() })
+	found := slices.DeleteFunc(all, func(p reset.Process) bool { return !c.isShim(p) || !p.InSameNamespaces() })
 	// A child that a shim has just forked looks like the shim until it calls exec.
 	return slices.DeleteFunc(slices.Clone(found), func(p reset.Process) bool {
 		return slices.ContainsFunc(found, func(shim reset.Process) bool { return shim.PID == p.Parent })

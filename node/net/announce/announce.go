@@ -193,7 +193,7 @@ func (a *Announcer) publish(ctx context.Context, node *corev1.Node) bool {
 		want[loadbalancer.PoolAnnotation] = a.cfg.Pool.String()
 		for _, m := range a.cfg.Members() {
 			if m.Name == a.cfg.NodeName {
-				want[ReadyAnnotation] = m.Birth
+				want[ReadyAnnotation] = m.StartTime
 			}
 		}
 	}

@@ -17,9 +17,9 @@ const ReadyAnnotation = "moot.local/load-balancer-announcer"
 
 // Member is a node of the cluster, as this node sees it.
 type Member struct {
-	Name  string
-	Birth string // start time of its daemon
-	Alive bool
+	Name      string
+	StartTime string // start time of its daemon
+	Alive     bool
 }
 
 // cluster is the input of [choose].
@@ -80,7 +80,7 @@ func (c cluster) announcers() map[string]loadbalancer.Pool {
 	startTimes := map[string]string{}
 	for _, m := range c.members {
 		if m.Alive {
-			startTimes[m.Name] = m.Birth
+			startTimes[m.Name] = m.StartTime
 		}
 	}
 	out := map[string]loadbalancer.Pool{}

@@ -82,10 +82,10 @@ func TestChoose(t *testing.T) {
 				return slices.Contains(strings.Fields(test.pods), s.Name+"/"+node)
 			}}
 			for _, n := range nodes {
-				m := Member{Name: n.Name, Birth: "1"}
+				m := Member{Name: n.Name, StartTime: "1"}
 				for word := range strings.FieldsSeq(test.alive) {
 					if name, startTime, _ := strings.Cut(word, "/"); name == n.Name {
-						m.Alive, m.Birth = true, startTime
+						m.Alive, m.StartTime = true, startTime
 					}
 				}
 				c.members = append(c.members, m)

@@ -11,18 +11,18 @@ import (
 
 // Config configures a [Proxier].
 type Config struct {
-	NodeName string
-	NodeIPs  []netip.Addr   // this node's addresses
-	Pods     []netip.Prefix // networks of all pods
-	Overlay  []string       // interfaces of the pod network between nodes; they may not exist
-	Homes    []Home
-	Recorder events.EventRecorder
-	Log      *slog.Logger
+	NodeName  string
+	NodeIPs   []netip.Addr   // this node's addresses
+	Pods      []netip.Prefix // networks of all pods
+	Overlay   []string       // interfaces of the pod network between nodes; they may not exist
+	NodeLocal []NodeLocalService
+	Recorder  events.EventRecorder
+	Log       *slog.Logger
 }
 
-// Home is a node-local Service: the daemon on every node serves it. Clients on this node use the
+// NodeLocalService is a node-local Service: the daemon on every node serves it. Clients on this node use the
 // local daemon while it serves, and other nodes when it is about to stop.
-type Home struct {
+type NodeLocalService struct {
 	Service types.NamespacedName
 	// Own lists the local server addresses. If it is empty, the Service's endpoints on this node
 	// are used.

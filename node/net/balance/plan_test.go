@@ -124,7 +124,7 @@ func TestPlan(t *testing.T) {
 		name      string
 		edit      func(*corev1.ServiceSpec)
 		pods      []string
-		nodeLocal *Home
+		nodeLocal *NodeLocalService
 		away      bool
 		want      string
 	}{
@@ -163,20 +163,20 @@ func TestPlan(t *testing.T) {
 			"TCP 10.43.0.9:80: 1\nTCP 192.0.2.7:80 from inside: 1\nTCP 192.0.2.7:80 from outside: 1"},
 		{"protocol", func(s *corev1.ServiceSpec) { s.Ports[0].Protocol = corev1.ProtocolSCTP }, []string{"n2"}, nil, false, ""},
 		{"home", func(s *corev1.ServiceSpec) { s.InternalTrafficPolicy = &localInside }, []string{"n1", "n2"},
-			&Home{Serving: true}, false, "TCP 10.43.0.9:80: 1*"},
+			&NodeLocalService{Serving: true}, false, "TCP 10.43.0.9:80: 1*"},
 		{"home elsewhere", func(s *corev1.ServiceSpec) { s.InternalTrafficPolicy = &localInside }, []string{"n1", "n2", "n3 unready"},
-			&Home{Serving: true}, true, "TCP 10.43.0.9:80: 2"},
+			&NodeLocalService{Serving: true}, true, "TCP 10.43.0.9:80: 2"},
 		{"home elsewhere, but nobody is", func(s *corev1.ServiceSpec) { s.InternalTrafficPolicy = &localInside }, []string{"n1"},
-			&Home{Serving: true}, true, "TCP 10.43.0.9:80: 1*"},
+			&NodeLocalService{Serving: true}, true, "TCP 10.43.0.9:80: 1*"},
 		{"home by address", nil, []string{"n2", "n3"},
-			&Home{Serving: true, Own: []netip.AddrPort{netip.MustParseAddrPort("10.0.1.1:6443")}}, false,
+			&NodeLocalService{Serving: true, Own: []netip.AddrPort{netip.MustParseAddrPort("10.0.1.1:6443")}}, false,
 			"TCP 10.43.0.9:80: 10.0.1.1:6443*"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p, _ := running(t, func(cfg *Config) {
 				if c.nodeLocal != nil {
 					c.nodeLocal.Service = webName()
-					cfg.Homes = []Home{*c.nodeLocal}
+					cfg.NodeLocal = []NodeLocalService{*c.nodeLocal}
 				}
 			})
 			p.OnTopologyChange(map[string]string{corev1.LabelTopologyZone: "a"})

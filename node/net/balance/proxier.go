@@ -94,7 +94,7 @@ func newProxier(cfg Config, k kernel) (*Proxier, error) {
 	for _, ip := range cfg.NodeIPs {
 		p.inside = append(p.inside, netip.PrefixFrom(ip, ip.BitLen()))
 	}
-	for _, h := range cfg.Homes {
+	for _, h := range cfg.NodeLocal {
 		p.nodeLocals[h.Service] = &nodeLocalState{own: h.Own, addrs: cfg.NodeIPs, away: !h.Serving}
 	}
 	for _, f := range []corev1.IPFamily{corev1.IPv4Protocol, corev1.IPv6Protocol} {
@@ -380,7 +380,7 @@ func (p *Proxier) SetServing(nodeLocal types.NamespacedName, serving bool) error
 // HandOver sends the clients of all node-local Services to other nodes.
 func (p *Proxier) HandOver() error {
 	var errs []error
-	for _, h := range p.cfg.Homes {
+	for _, h := range p.cfg.NodeLocal {
 		errs = append(errs, p.SetServing(h.Service, false))
 	}
 	return errors.Join(errs...)

@@ -135,7 +135,7 @@ func TestStart(t *testing.T) {
 
 // A failed SetServing is applied as soon as the kernel works again.
 func TestSetServingIsRetried(t *testing.T) {
-	p, k := running(t, func(c *Config) { c.Homes = []Home{{Service: webName(), Serving: true}} })
+	p, k := running(t, func(c *Config) { c.NodeLocal = []NodeLocalService{{Service: webName(), Serving: true}} })
 	p.OnServiceAdd(web(nil))
 	p.OnEndpointSliceAdd(slice(corev1.ProtocolTCP, "n1", "n2"))
 	step(t, p)

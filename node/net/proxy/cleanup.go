@@ -21,9 +21,9 @@ import (
 // kubeProxyTable is the table of upstream's nftables mode.
 const kubeProxyTable = "kube-proxy"
 
-// Remains lists the proxy's leftovers on this host, in every mode. pins is [Config.Pins]. Open
+// Leftovers lists the proxy's leftovers on this host, in every mode. pins is [Config.Pins]. Open
 // connections through kube-proxy survive the removal.
-func Remains(pins string) ([]reset.Item, error) {
+func Leftovers(pins string) ([]reset.Item, error) {
 	var items []reset.Item
 	if _, err := os.Lstat(pins); !errors.Is(err, fs.ErrNotExist) {
 		items = append(items, reset.Item{Name: "eBPF programs, maps and links pinned in " + pins, Remove: func(context.Context) error {

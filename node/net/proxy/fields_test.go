@@ -40,7 +40,7 @@ func TestFiltersKeepEveryField(t *testing.T) {
 	check("withCompleteIngress", withCompleteIngress(service), want)
 
 	filter := newReachabilityFilter(nil, nil)
-	filter.setUnreachable(map[string]Doubt{nodeOf(&slice.Endpoints[0]): Dead})
+	filter.setUnreachable(map[string]Reachability{nodeOf(&slice.Endpoints[0]): Dead})
 	got := filter.without(slice, Dead)
 	got.Endpoints[0].Conditions.Ready, got.Endpoints[0].Conditions.Serving = new(true), new(true)
 	check("reachabilityFilter", got, slice)

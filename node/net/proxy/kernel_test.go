@@ -194,7 +194,7 @@ func testServices(t *testing.T, mode Mode, binary string) {
 		t.Errorf("a Service without a backend: %v, want it refused at once", err)
 	}
 
-	remains, err := Remains(testConfig().Pins)
+	remains, err := Leftovers(testConfig().Pins)
 	if err != nil || len(remains) == 0 {
 		t.Fatalf("%d things listed, %v", len(remains), err)
 	}
@@ -203,7 +203,7 @@ func testServices(t *testing.T, mode Mode, binary string) {
 			t.Errorf("%s: %v", item.Name, err)
 		}
 	}
-	if remains, err = Remains(testConfig().Pins); err != nil || len(remains) > 0 {
+	if remains, err = Leftovers(testConfig().Pins); err != nil || len(remains) > 0 {
 		t.Errorf("still listed: %v, %v", remains, err)
 	}
 	rules, err := exec.CommandContext(t.Context(), "nft", "list", "ruleset").CombinedOutput()

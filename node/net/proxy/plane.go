@@ -70,7 +70,7 @@ func (p *Proxy) openBalancer(ctx context.Context, recorder events.EventRecorder)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	proxier, err := balance.New(balance.Config{
-		NodeName: p.cfg.NodeName, NodeIPs: p.cfg.NodeIPs, Pods: p.cfg.ClusterCIDRs, Overlay: p.cfg.Overlay, Homes: p.cfg.Homes,
+		NodeName: p.cfg.NodeName, NodeIPs: p.cfg.NodeIPs, Pods: p.cfg.ClusterCIDRs, Overlay: p.cfg.Overlay, NodeLocal: p.cfg.NodeLocal,
 		Recorder: recorder, Log: p.cfg.Log,
 	}, kernel)
 	if err != nil {

@@ -82,13 +82,13 @@ type Config struct {
 	Kubeconfig   string         // needs what the ClusterRole system:node-proxier grants
 	Mode         Mode
 
-	Pins    string                  // directory on a bpffs for the pinned programs and maps
-	NoTCX   bool                    // as on kernels before 6.6
-	XDP     bool                    // forward external traffic in the network driver
-	Overlay []string                // interfaces of the pod network between nodes
-	Homes   []balance.Home          // node-local Services, which this daemon serves itself
-	Doubts  func() map[string]Doubt // returns the suspect and dead nodes, by name
-	Changed <-chan struct{}         // signals that this result may have changed
+	Pins        string                         // directory on a bpffs for the pinned programs and maps
+	NoTCX       bool                           // as on kernels before 6.6
+	XDP         bool                           // forward external traffic in the network driver
+	Overlay     []string                       // interfaces of the pod network between nodes
+	NodeLocal   []balance.NodeLocalService     // node-local Services, which this daemon serves itself
+	Unreachable func() map[string]Reachability // returns the suspect and dead nodes, by name
+	Changed     <-chan struct{}                // signals that this result may have changed
 
 	// DeadAPIs lists the API servers of dead members. Clients that were sent to one while this
 	// daemon restarted are disconnected. They need a separate list because their endpoints have no
@@ -102,7 +102,7 @@ type Config struct {
 func DefaultConfig() Config {
 	return Config{
 		Mode: Auto, Pins: "/sys/fs/bpf/moot",
-		Doubts: func() map[string]Doubt { return nil }, DeadAPIs: func() []netip.AddrPort { return nil },
+		Unreachable: func() map[string]Reachability { return nil }, DeadAPIs: func() []netip.AddrPort { return nil },
 		Log: slog.Default(),
 	}
 }
@@ -124,7 +124,7 @@ func (c *Config) Validate() error {
 	if !slices.Contains(Modes(), c.Mode) {
 		errs = append(errs, fmt.Errorf("mode %q: must be one of %v", c.Mode, Modes()))
 	}
-	if c.Doubts == nil || c.DeadAPIs == nil || c.Log == nil {
+	if c.Unreachable == nil || c.DeadAPIs == nil || c.Log == nil {
 		errs = append(errs, errors.New("unreachable nodes, dead API servers or logger: not set"))
 	}
 	return errors.Join(errs...)
@@ -199,7 +199,7 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 		}
 	})
 	group, ctx := errgroup.WithContext(ctx)
-	provider.setUnreachable(p.cfg.Doubts())
+	provider.setUnreachable(p.cfg.Unreachable())
 	stopInformers := p.startInformers(ctx, provider, synced)
 	defer stopInformers()
 	group.Go(func() error { return plane.run(ctx) })
@@ -208,7 +208,7 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 		for {
 			select {
 			case <-changed:
-				provider.setUnreachable(p.cfg.Doubts())
+				provider.setUnreachable(p.cfg.Unreachable())
 				dead = plane.disconnectNew(dead, p.cfg.DeadAPIs())
 			case <-ctx.Done():
 				return nil
@@ -223,9 +223,9 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 func (p *Proxy) SetServing(service types.NamespacedName, serving bool) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for i := range p.cfg.Homes {
-		if p.cfg.Homes[i].Service == service {
-			p.cfg.Homes[i].Serving = serving // for a plane that is not open yet
+	for i := range p.cfg.NodeLocal {
+		if p.cfg.NodeLocal[i].Service == service {
+			p.cfg.NodeLocal[i].Serving = serving // for a plane that is not open yet
 		}
 	}
 	if p.balancer == nil {
@@ -238,7 +238,7 @@ func (p *Proxy) SetServing(service types.NamespacedName, serving bool) error {
 // stops serving them.
 func (p *Proxy) HandOver() error {
 	var errs []error
-	for _, service := range p.cfg.Homes {
+	for _, service := range p.cfg.NodeLocal {
 		errs = append(errs, p.SetServing(service.Service, false))
 	}
 	return errors.Join(errs...)

@@ -51,7 +51,7 @@ func TestValidate(t *testing.T) {
 		"node":       func(c *Config) { c.NodeName = "" },
 		"address":    func(c *Config) { c.NodeIPs = nil },
 		"pins":       func(c *Config) { c.Pins = "moot" },
-		"doubts":     func(c *Config) { c.Doubts = nil },
+		"doubts":     func(c *Config) { c.Unreachable = nil },
 		"logger":     func(c *Config) { c.Log = nil },
 	} {
 		bad := cfg

@@ -12,12 +12,12 @@ import (
 	"k8s.io/kubernetes/pkg/proxy"
 )
 
-// Doubt is the state of an unreachable node, as this node sees it.
-type Doubt int
+// Reachability is the state of an unreachable node, as this node sees it.
+type Reachability int
 
 // The states, in order of severity.
 const (
-	Suspect Doubt = iota + 1 // does not answer, but may be back soon
+	Suspect Reachability = iota + 1 // does not answer, but may be back soon
 	Dead
 )
 
@@ -39,7 +39,7 @@ type reachabilityFilter struct {
 	lost func([]lostEndpoint)
 
 	mu          sync.Mutex
-	unreachable map[string]Doubt // by node
+	unreachable map[string]Reachability // by node
 	slices      map[types.NamespacedName]map[string]*trackedSlice
 }
 
@@ -60,7 +60,7 @@ func newReachabilityFilter(to proxy.Provider, lost func([]lostEndpoint)) *reacha
 }
 
 // setUnreachable replaces the set of suspect and dead nodes.
-func (w *reachabilityFilter) setUnreachable(now map[string]Doubt) {
+func (w *reachabilityFilter) setUnreachable(now map[string]Reachability) {
 	w.mu.Lock()
 	changed, dead := map[string]bool{}, map[string]bool{}
 	for node, d := range now {
@@ -213,7 +213,7 @@ func (w *reachabilityFilter) reachableFamilies(slices map[string]*trackedSlice) 
 
 // without marks the endpoints on nodes in state limit or worse as not ready. It copies the slice
 // only if there are any.
-func (w *reachabilityFilter) without(s *discoveryv1.EndpointSlice, limit Doubt) *discoveryv1.EndpointSlice {
+func (w *reachabilityFilter) without(s *discoveryv1.EndpointSlice, limit Reachability) *discoveryv1.EndpointSlice {
 	out := s
 	for i := range s.Endpoints {
 		if w.unreachable[nodeOf(&s.Endpoints[i])] < limit {
