@@ -49,7 +49,7 @@ func (a *Agent) askAt(ctx context.Context, r *running, at netip.AddrPort, name s
 // asked. Each member gets Config.CatchUpWait to answer, and the same again to deliver its changes.
 // The error names the members that failed; the changes of the others have arrived regardless. If no
 // member has a change of this replica's origin that the replica lacks, CatchUp calls
-// [Replica.Trust].
+// [Replica.KeepOrigin].
 func (a *Agent) CatchUp(ctx context.Context) error {
 	var (
 		wg    sync.WaitGroup

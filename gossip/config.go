@@ -89,7 +89,7 @@ type Config struct {
 	Mesh, Degree int
 }
 
-// DefaultConfig returns the defaults. The caller must still set Name, Number, Birth, Cluster,
+// DefaultConfig returns the defaults. The caller must still set Name, Number, StartTime, Cluster,
 // Version, Bind, Identity, Keys and Store.
 func DefaultConfig() Config {
 	return Config{

@@ -97,7 +97,7 @@ func (r *Reset) check() error {
 	return nil
 }
 
-// Run removes everything that Remains lists and calls say for each step. The daemon must be
+// Run removes everything that Leftovers lists and calls say for each step. The daemon must be
 // stopped. Run skips and reports items that it cannot remove. It then keeps the node's directories,
 // because the next attempt needs them to identify the leftovers.
 func (r *Reset) Run(ctx context.Context, say func(string)) error {

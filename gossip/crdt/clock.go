@@ -10,7 +10,7 @@ import (
 // counter overflows into the microseconds, which preserves the order.
 const stampLogicalBits = 12
 
-// Timestamp is a timestamp of a hybrid logical clock: microseconds since the Unix epoch in the high 52
+// Timestamp is a reading of a hybrid logical clock: microseconds since the Unix epoch in the high 52
 // bits, a counter in the low 12. Timestamps compare as integers. See Kulkarni et al., "Logical
 // Physical Clocks and Consistent Snapshots in Globally Distributed Databases", 2014.
 type Timestamp uint64

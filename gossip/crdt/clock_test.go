@@ -47,7 +47,7 @@ func TestClock(t *testing.T) {
 	}
 }
 
-func TestStampTime(t *testing.T) {
+func TestTimestampTime(t *testing.T) {
 	if got := (TimestampAt(testTime) + 3).String(); got != "2026-07-01T12:00:00.000000Z+3" {
 		t.Errorf("stamp prints as %s", got)
 	}

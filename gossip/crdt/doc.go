@@ -4,7 +4,7 @@
 // # Changes
 //
 // A [Dot] identifies a change by its [Origin] (one incarnation of one node's data directory) and a
-// sequence number. A [Stamp] is a timestamp from a hybrid logical [Clock]; it orders changes from
+// sequence number. A [Timestamp] comes from a hybrid logical [Clock]; it orders changes from
 // different origins. A [Revision] is a position in the history of the node that stores the change.
 //
 // A [Record] is the complete state of a key after a change. It is the unit of storage, replication

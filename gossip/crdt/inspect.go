@@ -107,9 +107,9 @@ func (r *Record) Creates() []Dot {
 	if err != nil {
 		return nil
 	}
-	births := make([]Dot, len(s.incarnations))
+	creates := make([]Dot, len(s.incarnations))
 	for i, l := range s.incarnations {
-		births[i] = l.created.dot
+		creates[i] = l.created.dot
 	}
-	return births
+	return creates
 }

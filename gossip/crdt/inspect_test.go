@@ -43,10 +43,10 @@ func TestInspect(t *testing.T) {
 	a := Put(nil, []byte("k"), []byte("1"), Dot{1, 1}, 10, Change{})
 	b := Put(a, a.Key, []byte("2"), Dot{2, 1}, 20, Change{})
 	if b.CreatedAt() != 10 || b.Latest() != 20 || !b.Seen().Includes(Vector{1: 1, 2: 1}) {
-		t.Errorf("born %d, latest %d, seen %v", b.CreatedAt(), b.Latest(), b.Seen())
+		t.Errorf("created at %d, latest %d, seen %v", b.CreatedAt(), b.Latest(), b.Seen())
 	}
 	gone := Delete(b, a.Key, Dot{1, 2}, 30)
 	if gone.CreatedAt() != 30 || gone.Latest() != 30 || !gone.Covers(Dot{2, 1}) || gone.Covers(Dot{2, 2}) {
-		t.Errorf("born %d, latest %d, seen %v", gone.CreatedAt(), gone.Latest(), gone.Seen())
+		t.Errorf("created at %d, latest %d, seen %v", gone.CreatedAt(), gone.Latest(), gone.Seen())
 	}
 }

@@ -9,7 +9,7 @@ import (
 // the unit of storage and replication. Create, Mod, Version and Deadline are local to a replica;
 // the other fields are replicated unchanged.
 //
-// Dot and Stamp identify the change that produced the record: the write itself or, after a join,
+// Dot and Timestamp identify the change that produced the record: the write itself or, after a join,
 // the incoming change. All other replicated fields depend only on the set of included changes, not
 // on where they were joined.
 //
@@ -27,7 +27,7 @@ type Record struct {
 	Version int64    // changes since Create, 1 for the create itself
 
 	Lease    int64 // lease the key is attached to, 0 for none
-	Deadline int64 // lease expiry in Unix milliseconds on the clock of Stamp, 0 for never
+	Deadline int64 // lease expiry in Unix milliseconds on the clock of Timestamp, 0 for never
 
 	UID        string // of the visible object, empty when it has none
 	APIVersion string // API version in which the object is stored

@@ -113,11 +113,11 @@ func Distance(have, v crdt.Vector) uint64 {
 
 // Newer returns the entries of v that are newer than those in known.
 func Newer(known, v crdt.Vector) crdt.Vector {
-	news := crdt.Vector{}
+	newer := crdt.Vector{}
 	for o, seq := range v {
 		if known[o] < seq {
-			news[o] = seq
+			newer[o] = seq
 		}
 	}
-	return news
+	return newer
 }

@@ -237,15 +237,15 @@ func (in *Inbound) acknowledge() error {
 	in.mu.Lock()
 	m := ack{Batches: in.batches, Revision: in.upTo}
 	in.mu.Unlock()
-	news := Newer(in.reported, in.x.store.Vector())
-	if in.reported != nil && len(news) == 0 && m.Batches == in.last.Batches && m.Revision == in.last.Revision {
+	newer := Newer(in.reported, in.x.store.Vector())
+	if in.reported != nil && len(newer) == 0 && m.Batches == in.last.Batches && m.Revision == in.last.Revision {
 		return nil
 	}
 	in.last = m
 	if in.reported == nil {
 		in.reported = crdt.Vector{}
 	}
-	in.reported.Join(news)
-	m.Vector = news
+	in.reported.Join(newer)
+	m.Vector = newer
 	return in.peer.Send(wire.Message(msgAck, m.append))
 }

@@ -9,7 +9,7 @@
 //   - Queries (query.go). A member asks others for their status. A candidate asks for their
 //     promise not to follow an earlier term.
 //   - Replication (replication_leader.go, replication_follower.go). The leader sends the entries
-//     that a follower lacks and, at least every [Config.Pulse], a heartbeat with the confirmed
+//     that a follower lacks and, at least every [Config.Heartbeat], a heartbeat with the confirmed
 //     revision. The follower acknowledges the entries on its disk.
 //   - Calls (call.go, call_stream.go). A follower forwards its clients' writes, and asks for the
 //     confirmed revision before a linearizable read.

@@ -158,19 +158,19 @@ func (h *History) self() Member {
 // others returns the other live members that support the shared history, oldest first. It also
 // reports whether any live member does not support it. Just after a pause, all members count as
 // alive.
-func (h *History) others() (able []Member, older bool) {
+func (h *History) others() (sharing []Member, older bool) {
 	justResumed := h.justResumed()
 	for _, m := range h.cfg.Members() {
 		switch {
 		case m.Self || !m.Alive && !justResumed:
 		case m.SharesHistory:
-			able = append(able, m)
+			sharing = append(sharing, m)
 		default:
 			older = true
 		}
 	}
-	slices.SortFunc(able, func(a, b Member) int { return a.age().compare(b.age()) })
-	return able, older
+	slices.SortFunc(sharing, func(a, b Member) int { return a.age().compare(b.age()) })
+	return sharing, older
 }
 
 // changeLocked wakes everyone who waits for a change of the role.

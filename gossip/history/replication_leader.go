@@ -221,7 +221,7 @@ func (m segmentMessage) append(b []byte) []byte {
 }
 
 // sendHeartbeats sends the confirmed revision whenever it advances, and at least every
-// [Config.Pulse]. It stops when this node loses its leader, unless the receiver is a candidate.
+// [Config.Heartbeat]. It stops when this node loses its leader, unless the receiver is a candidate.
 func (h *History) sendHeartbeats(ctx context.Context, out *outbox, candidate bool) error {
 	tick := time.NewTicker(h.cfg.Heartbeat)
 	defer tick.Stop()

@@ -24,7 +24,7 @@ import (
 // Network is an in-memory network. It implements [gossip.Network].
 type Network struct {
 	// Latency is the one-way delay, and Jitter is the maximum random addition to it. Set them
-	// before the network is used, or call [Network.Far].
+	// before the network is used, or call [Network.SetLatency].
 	Latency, Jitter time.Duration
 
 	mu         sync.Mutex
@@ -75,7 +75,7 @@ func (n *Network) Break(a, b netip.Addr) {
 	n.links[[2]netip.Addr{a, b}], n.links[[2]netip.Addr{b, a}] = true, true
 }
 
-// Heal undoes Cut and Break.
+// Heal undoes Partition and Break.
 func (n *Network) Heal() {
 	n.mu.Lock()
 	clear(n.side)
@@ -85,14 +85,14 @@ func (n *Network) Heal() {
 }
 
 // PowerOff takes a node off the network, like a power loss: its peers receive nothing, not even the end
-// of its connections. [Network.Light] undoes it.
+// of its connections. [Network.PowerOn] undoes it.
 func (n *Network) PowerOff(a netip.Addr) {
 	n.mu.Lock()
 	n.poweredOff[a] = true
 	n.mu.Unlock()
 }
 
-// PowerOn reconnects a node after [Network.Dark].
+// PowerOn reconnects a node after [Network.PowerOff].
 func (n *Network) PowerOn(a netip.Addr) {
 	n.mu.Lock()
 	delete(n.poweredOff, a)

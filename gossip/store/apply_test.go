@@ -277,9 +277,9 @@ func TestObservedConflictsPushNothingOut(t *testing.T) {
 	}
 }
 
-// TestHold: only a replicated write waits for Config.Hold's release, and closing the store answers
+// TestDelayReply: only a replicated write waits for Config.DelayReply's release, and closing the store answers
 // all writes.
-func TestHold(t *testing.T) {
+func TestDelayReply(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
 	type held struct {

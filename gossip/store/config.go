@@ -91,7 +91,7 @@ type Config struct {
 	// RunFile is a path outside Dir that a reboot clears, or empty. Each start and stop writes the
 	// same random ID to this file and to the log. If the two differ at a start, the disk may have
 	// been restored, and peers may have changes that it has lost. The store then takes a new origin
-	// before its first local change, unless [Store.Trust] is called first.
+	// before its first local change, unless [Store.KeepOrigin] is called first.
 	RunFile string
 }
 

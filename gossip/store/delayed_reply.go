@@ -3,7 +3,7 @@ package store
 import "sync"
 
 // delayedReplies tracks writes that are durable and visible but not answered yet, because peers
-// should receive them first. See Config.Hold.
+// should receive them first. See Config.DelayReply.
 type delayedReplies struct {
 	mu      sync.Mutex
 	waiting map[*delayedBatch]struct{}
@@ -17,7 +17,7 @@ type delayedBatch struct {
 }
 
 // reply answers the requests of a visible batch. Requests whose changes should reach peers first
-// are passed to Config.Hold.
+// are passed to Config.DelayReply.
 func (s *Store) reply(b *batch) {
 	if s.cfg.DelayReply == nil || len(b.view.shared.terms) > 0 { // in a term, a peer had the changes before they became visible
 		b.answer(nil)

@@ -31,7 +31,7 @@ import (
 // machine, or if the files are overwritten in place. New changes would then reuse the dots of lost
 // changes that peers may have. So if the run IDs in the log and in Config.RunFile differ, as they
 // do after every reboot, the first local change also gets a new origin, unless the peers were asked
-// first ([Store.Trust]). An origin that starts while the store runs is saved in the log, in the
+// first ([Store.KeepOrigin]). An origin that starts while the store runs is saved in the log, in the
 // same batch as its first change.
 
 func originPath(fs vfs.FS, dir string) string { return fs.PathJoin(dir, "ORIGIN") }

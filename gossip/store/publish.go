@@ -67,7 +67,7 @@ func (s *Store) show(b *batch) {
 	s.reply(b)
 }
 
-// timeDisk calls wait and records its start time, so that [Store.Fit] can detect a stuck disk.
+// timeDisk calls wait and records its start time, so that [Store.CheckCanLead] can detect a stuck disk.
 func (s *Store) timeDisk(wait func() error) error {
 	since := time.Now()
 	s.syncing.Store(&since)

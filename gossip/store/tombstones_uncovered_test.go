@@ -44,9 +44,9 @@ func (c *cluster) lose(r *replica) {
 	c.replicas = slices.DeleteFunc(slices.Clone(c.replicas), func(other *replica) bool { return other == r })
 }
 
-// TestBeyond: the version vector does not cover the changes of an incomplete frame, but Beyond
+// TestUncovered: the version vector does not cover the changes of an incomplete frame, but Uncovered
 // reports them.
-func TestBeyond(t *testing.T) {
+func TestUncovered(t *testing.T) {
 	a, b := pair(t, nil)
 	own := a.s.Origin()
 	putMany(t, a.s, "/registry/x/", 20)
@@ -152,8 +152,8 @@ func TestUncoveredUntilNodeReturns(t *testing.T) {
 	b.forget(0)
 }
 
-// TestLocalKeysAreNotBeyond: Beyond does not report keys that are not replicated.
-func TestLocalKeysAreNotBeyond(t *testing.T) {
+// TestLocalKeysAreNotUncovered: Uncovered does not report keys that are not replicated.
+func TestLocalKeysAreNotUncovered(t *testing.T) {
 	cfg := testConfig(t)
 	s, stop := start(t, cfg)
 	put(t, s, "/registry/x/a", "x")
@@ -178,9 +178,9 @@ func (c *cluster) gone(key string) {
 	}
 }
 
-// TestBeyondUnderAnotherDot: an uncovered change is hidden in an object's state under another
+// TestUncoveredUnderAnotherDot: an uncovered change is hidden in an object's state under another
 // node's later change, which is then forwarded or loaded again.
-func TestBeyondUnderAnotherDot(t *testing.T) {
+func TestUncoveredUnderAnotherDot(t *testing.T) {
 	c := newCluster(t, 1, 3, nil)
 	a, b, d := c.replicas[0], c.replicas[1], c.replicas[2]
 	put(t, b.s, "/registry/configmaps/k", configMap("1"))

@@ -60,7 +60,7 @@ type heldWrite struct {
 	release  func()
 }
 
-// hold is [store.Config.Hold].
+// hold is [store.Config.DelayReply].
 func (n *node) hold(revision int64, release func()) {
 	n.mu.Lock()
 	n.held = append(n.held, heldWrite{revision, release})

@@ -24,7 +24,7 @@ import (
 // resource version. Upstream waits equally long for a future resource version.
 const catchUpWithin = 3 * time.Second
 
-// versionFilter is the resource version filter in front of all resources. A foreign resource version is one
+// versionFilter checks resource versions in front of all resources. A foreign resource version is one
 // that is not from this node's history. Upstream would resolve it to the wrong state, or wait for
 // it forever. The filter answers such a request as expired, which every client can recover from, or
 // serves the newest state where the request allows that.

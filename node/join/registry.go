@@ -25,7 +25,7 @@ func Members() store.RangeRequest { return prefixRange(gossip.MembersPrefix) }
 const firstNumber crdt.NodeNumber = 1
 
 // Registry reads and writes the member records. It is safe for concurrent use, also on several
-// members. If both sides of a partition assigned the same name or number, [Registry.Settle]
+// members. If both sides of a partition assigned the same name or number, [Registry.UpdateSelf]
 // resolves the conflict.
 type Registry struct {
 	store Store
@@ -52,7 +52,7 @@ func (r *Registry) List(ctx context.Context) ([]gossip.MemberRecord, error) {
 	return all, nil
 }
 
-// Self describes this node as it is configured at this start. [Registry.Settle] writes it to the
+// Self describes this node as it is configured at this start. [Registry.UpdateSelf] writes it to the
 // node's member record.
 type Self struct {
 	Name    string

@@ -2,7 +2,7 @@
 // ends processes, deletes directories, and records the machine's earlier state.
 //
 // It does not know what a node creates. Each package that leaves something on the machine lists it
-// as [Item]s in a function named Remains, and node.Reset collects them.
+// as [Item]s in a function named Leftovers, and node.Reset collects them.
 //
 // The package starts no goroutines. It removes only what it is given: it does not follow symbolic
 // links and does not delete across mount points.

@@ -10,7 +10,7 @@
 // destroyed. Another goroutine follows the host's interfaces and addresses through netlink.
 //
 // Node-local Services (the API, DNS) go to this node while its daemon serves them, and to other
-// nodes otherwise: see [Home].
+// nodes otherwise: see [NodeLocalService].
 //
 // [Proxier.Run] owns the loop and the netlink subscriptions. The caller's informers call the
 // handlers. The kernel keeps its state when Run returns. SCTP ports are ignored.

@@ -25,7 +25,7 @@ type planContext struct {
 	without []netip.Addr
 }
 
-// nodeLocalState is the current routing of a node-local Service ([Home]).
+// nodeLocalState is the current routing of a node-local Service ([NodeLocalService]).
 type nodeLocalState struct {
 	own   []netip.AddrPort // local servers; empty if the EndpointSlices list them
 	addrs []netip.Addr     // this node's addresses, to recognize its endpoints
