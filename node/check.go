@@ -22,17 +22,17 @@ import (
 	"github.com/mootkube/moot/node/net/wireguard"
 )
 
-// Severity says what a finding means for a node.
+// Severity says how a finding affects the node.
 type Severity string
 
 // The severities of a [Finding].
 const (
 	OK   Severity = "ok"
-	Warn Severity = "warn" // the node works, with less
+	Warn Severity = "warn" // the node works, with limitations
 	Fail Severity = "fail" // the node cannot start
 )
 
-// Finding is one thing looked at before a node starts.
+// Finding is the result of one preflight check.
 type Finding struct {
 	Name     string   `json:"name"`
 	Severity Severity `json:"severity"`
@@ -40,7 +40,7 @@ type Finding struct {
 	Hint     string   `json:"hint,omitempty"` // what to do about it
 }
 
-// Failed picks the findings that keep a node from starting, as one error.
+// Failed joins the findings that prevent a node from starting into one error.
 func Failed(findings []Finding) error {
 	var errs []error
 	for _, f := range findings {
@@ -51,14 +51,13 @@ func Failed(findings []Finding) error {
 	return errors.Join(errs...)
 }
 
-// Check looks at the host as it is now. It changes nothing, and needs root
-// for an answer on everything.
+// Check runs all preflight checks on the host. It changes nothing. Some checks need root.
 func Check(cfg Config) []Finding {
 	return append(checkHost(cfg), checkDiskSpeed(cfg), checkFirewall(cfg), checkEBPF())
 }
 
-// checkHost is what a node cannot do without. It takes milliseconds, where
-// asking the kernel about eBPF takes some tenths of a second.
+// checkHost runs the checks for what a node requires. It takes milliseconds, whereas probing the
+// kernel for eBPF takes several tenths of a second.
 func checkHost(cfg Config) []Finding {
 	checks := []func(Config) Finding{
 		checkRoot, checkKernel, checkCgroups, checkRuntime, checkNft, checkOverlay, checkEncryption, checkEncryptionPort,
@@ -106,7 +105,7 @@ func kernelVersion(release string) (major, minor int, ok bool) {
 	return major, minor, err1 == nil && err2 == nil
 }
 
-// cgroupV2 reports whether the host runs on cgroup v2 alone.
+// cgroupV2 reports whether the host uses only cgroup v2.
 func cgroupV2() bool {
 	var fs unix.Statfs_t
 	return unix.Statfs("/sys/fs/cgroup", &fs) == nil && fs.Type == unix.CGROUP2_SUPER_MAGIC
@@ -176,7 +175,8 @@ func checkOverlay(Config) Finding {
 	return f
 }
 
-// checkEncryptionPort looks for another program at the port, unless this node's own may be there.
+// checkEncryptionPort checks that the port is free, unless this node's own interface may be using
+// it.
 func checkEncryptionPort(cfg Config) Finding {
 	f := Finding{Name: "encryption port", Severity: OK, Detail: fmt.Sprintf("%d, UDP", cfg.EncryptionPort)}
 	if _, err := net.InterfaceByName(mootnet.WireGuardLink); err == nil || !cfg.encrypts() {
@@ -305,11 +305,11 @@ func checkClock(Config) Finding {
 	return f
 }
 
-// checkRegistries reads the files that containerd, when it cannot, only logs: it
-// then asks the registry itself in place of its mirrors.
+// checkRegistries parses the registry host files. containerd only logs an invalid file, and then
+// pulls from the registry instead of its mirrors.
 func checkRegistries(cfg Config) Finding {
 	f := Finding{Name: "registries", Severity: OK, Detail: cfg.RegistryDir}
-	files, _ := filepath.Glob(filepath.Join(cfg.RegistryDir, "*", "hosts.toml")) // fails for a pattern alone
+	files, _ := filepath.Glob(filepath.Join(cfg.RegistryDir, "*", "hosts.toml")) // fails only for a bad pattern
 	for _, path := range files {
 		data, err := os.ReadFile(path)
 		if err == nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
-// checkPool looks for addresses of the pool that machines have.
+// checkPool checks whether the address pool contains addresses that machines already use.
 func checkPool(cfg Config) Finding {
 	var routers []netip.Addr
 	routes, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
@@ -24,8 +24,8 @@ func checkPool(cfg Config) Finding {
 	return findingOfPool(&cfg.LoadBalancerPool, cfg.nodeIPs(), routers)
 }
 
-// routerOf returns the gateway of a default route. Those of others may be nodes, which
-// lead to their pods.
+// routerOf returns the gateway of a default route. The gateways of other routes may be nodes that
+// route to their pods.
 func routerOf(r netlink.Route) (netip.Addr, bool) {
 	if r.Dst != nil {
 		if ones, _ := r.Dst.Mask.Size(); ones > 0 {

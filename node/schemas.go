@@ -12,9 +12,9 @@ import (
 
 const definitionsPrefix = "/registry/apiextensions.k8s.io/customresourcedefinitions/"
 
-// schemas tells the store how the lists of an object merge: the built-in kinds
-// by a table, custom ones by the definitions that this replica holds. Merges
-// never ask; only this node's own writes do.
+// schemas tells the store how to merge the lists in an object. Built-in kinds use a table, and
+// custom kinds use the CustomResourceDefinitions in this replica. Only local writes consult it;
+// merges never do.
 type schemas struct {
 	builtin crdt.Schema
 	custom  atomic.Pointer[crdt.Schemas]
@@ -33,7 +33,7 @@ func (s *schemas) Type(apiVersion, kind string) *crdt.Type {
 	return nil
 }
 
-// follow keeps the custom kinds as db has them, until ctx ends or db closes.
+// follow keeps the schemas of custom kinds in sync with db until ctx ends or db closes.
 func (s *schemas) follow(ctx context.Context, db *store.Store, log *slog.Logger) {
 	byKey, end := map[string]crdt.Schema{}, prefixEnd(definitionsPrefix)
 	for ctx.Err() == nil {
@@ -64,8 +64,8 @@ func (s *schemas) follow(ctx context.Context, db *store.Store, log *slog.Logger)
 	}
 }
 
-// readDefinition takes in one definition. Of one that cannot be read, the lists
-// merge as one value.
+// readDefinition adds one CustomResourceDefinition to byKey. If it cannot be parsed, the lists of
+// its kind merge atomically.
 func readDefinition(byKey map[string]crdt.Schema, kv store.KeyValue, log *slog.Logger) {
 	schema, err := crdt.ReadCRD(kv.Value)
 	if err != nil {

@@ -53,7 +53,7 @@ start.`,
 	return cmd
 }
 
-// settingFindings has a finding for each thing that is wrong with the settings.
+// settingFindings returns one finding for each error in the settings.
 func settingFindings(err error) []node.Finding {
 	if err == nil {
 		return []node.Finding{{Name: "settings", Severity: node.OK, Detail: "can be used"}}

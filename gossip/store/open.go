@@ -13,14 +13,12 @@ import (
 	"github.com/mootkube/moot/gossip/store/disk"
 )
 
-// Open opens the store in cfg.Dir, making it when it is not there, and reads
-// its index into memory. The store starts no goroutine of its own; call
-// [Store.Run] to serve writes and [Store.Close] when done with it.
+// Open opens or creates the store in cfg.Dir and reads its index into memory. It starts no
+// goroutines: call [Store.Run] to serve writes, and [Store.Close] at the end.
 //
-// It fails with [ErrLocked] when another process has the directory, with [ErrClock]
-// when the machine's clock is wrong beyond use, and with [ErrDamaged] when a file
-// cannot be read. It repairs nothing, and takes out
-// nothing but a table whose batch is not whole, see bulk.go.
+// It fails with [ErrLocked] if another process has locked the directory, with [ErrClock] if the
+// machine's clock is too wrong to use, and with [ErrDamaged] if a file cannot be read. It repairs
+// nothing, and removes only the table of an incomplete batch; see bulk.go.
 func Open(cfg Config) (*Store, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -101,7 +99,7 @@ func open(cfg Config, lock *pebble.Lock, now time.Time) (*Store, error) {
 	return s, nil
 }
 
-// abandon closes a log that could not be read.
+// abandon closes a log that could not be loaded.
 func (s *Store) abandon() {
 	defer s.cache.Unref()
 	err := s.db.Close()
@@ -113,7 +111,7 @@ func (s *Store) abandon() {
 	}
 }
 
-// damaged says which file is damaged and what to do about it.
+// damaged returns an error that names the damaged file and says how to recover.
 func damaged(dir string, err error) error {
 	if errors.Is(err, syscall.ENOSPC) || strings.Contains(err.Error(), syscall.ENOSPC.Error()) {
 		return fmt.Errorf("open store log %s: %w: free some space and start again", dir, ErrNoSpace)

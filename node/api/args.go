@@ -17,8 +17,8 @@ import (
 	"k8s.io/kubernetes/plugin/pkg/admission/defaulttolerationseconds"
 )
 
-// ownedFlags are the flags that tie the API server to the rest of the daemon,
-// each with what to do instead.
+// ownedFlags returns the flags that the daemon sets and users cannot, each with a reason or an
+// alternative.
 func ownedFlags() map[string]string {
 	const (
 		keys  = "the daemon keeps its own keys and certificates"
@@ -55,7 +55,7 @@ func ownedFlags() map[string]string {
 	}
 }
 
-// flagSet holds every flag of kube-apiserver, bound to s.
+// flagSet returns all flags of kube-apiserver, bound to s.
 func flagSet(s *options.ServerRunOptions) *pflag.FlagSet {
 	fs := pflag.NewFlagSet("kube-apiserver", pflag.ContinueOnError)
 	fs.SetNormalizeFunc(cliflag.WordSepNormalizeFunc)
@@ -70,8 +70,8 @@ func flagSet(s *options.ServerRunOptions) *pflag.FlagSet {
 	return fs
 }
 
-// checkArgs rejects arguments that are unknown or the daemon's own and returns
-// the names of the others.
+// checkArgs rejects unknown flags and flags that the daemon owns. It returns the names of the
+// others.
 func checkArgs(fs *pflag.FlagSet, args []string) (map[string]bool, error) {
 	owned, given := ownedFlags(), map[string]bool{}
 	var errs []error
@@ -90,7 +90,7 @@ func checkArgs(fs *pflag.FlagSet, args []string) (map[string]bool, error) {
 	return given, errors.Join(errs...)
 }
 
-// similar names up to three flags that contain name or are contained in it.
+// similar suggests up to three flags that contain name or are contained in it.
 func similar(fs *pflag.FlagSet, name string) string {
 	if len(name) < 4 {
 		return ""
@@ -107,14 +107,14 @@ func similar(fs *pflag.FlagSet, name string) string {
 	return "; did you mean " + strings.Join(near, ", ") + "?"
 }
 
-// options are upstream's, with the daemon's flags and the user's. It sets the
+// options returns the upstream options with the daemon's and the user's flags applied. It sets the
 // process's feature gates.
 func (c *Config) options() (*options.ServerRunOptions, error) {
 	opts := options.NewServerRunOptions()
 	if err := c.parse(opts); err != nil {
 		return nil, err
 	}
-	// Not the flag: a user's --authentication-config may allow some paths.
+	// Do not use the flag for this, because a user's --authentication-config may allow some paths.
 	opts.Authentication.Anonymous.Allow = opts.Authentication.Anonymous.FlagsSet && opts.Authentication.Anonymous.Allow
 	if err := opts.GenericServerRunOptions.ComponentGlobalsRegistry.Set(); err != nil {
 		return nil, fmt.Errorf("--apiserver-arg feature-gates: %w", err)
@@ -125,7 +125,7 @@ func (c *Config) options() (*options.ServerRunOptions, error) {
 	return opts, nil
 }
 
-// parse sets the daemon's flags and lays the user's over them.
+// parse applies the daemon's flags and then the user's.
 func (c *Config) parse(s *options.ServerRunOptions) error {
 	fs := flagSet(s)
 	given, err := checkArgs(fs, c.Args)
@@ -150,7 +150,7 @@ func (c *Config) parse(s *options.ServerRunOptions) error {
 	return nil
 }
 
-// serviceRanges lists the Service networks as upstream's flag takes them.
+// serviceRanges formats the Service networks for the upstream flag.
 func (c *Config) serviceRanges() string {
 	parts := make([]string, 0, len(c.ServiceCIDRs))
 	for _, p := range c.ServiceCIDRs {
@@ -159,17 +159,17 @@ func (c *Config) serviceRanges() string {
 	return strings.Join(parts, ",")
 }
 
-// ownFlags are the settings users cannot change.
+// ownFlags returns the flags that users cannot change.
 func (c *Config) ownFlags() []string {
 	p := c.PKI
 	return []string{
 		"--etcd-servers=unix://" + c.EtcdSocket,
-		// What is stored is merged field by field: it must name its fields.
+		// Stored objects are merged field by field, so the encoding must include field names.
 		"--storage-media-type=application/json",
 		fmt.Sprintf("--advertise-address=%s", c.NodeIP),
 		fmt.Sprintf("--secure-port=%d", c.Port),
 		"--service-cluster-ip-range=" + c.serviceRanges(),
-		// The leader writes the endpoints of default/kubernetes for all.
+		// The leader writes the endpoints of default/kubernetes for all nodes.
 		"--endpoint-reconciler-type=none",
 
 		"--tls-cert-file=" + p.APIServer.Cert, "--tls-private-key-file=" + p.APIServer.Key,
@@ -189,22 +189,21 @@ func (c *Config) ownFlags() []string {
 		"--requestheader-group-headers=X-Remote-Group",
 		"--requestheader-extra-headers-prefix=X-Remote-Extra-",
 
-		"--enable-admission-plugins=NodeRestriction", // what users give adds to it
+		"--enable-admission-plugins=NodeRestriction", // the user's plugins are added to this
 	}
 }
 
-// leastNotReady is the shortest time for which pods stay on a node whose kubelet
-// says that it is not ready. One that stood still, as on a suspended machine, says
-// so for up to ten seconds, though nothing is wrong.
+// leastNotReady is the minimum time that pods stay on a node whose kubelet reports not ready. After
+// a pause, such as a machine suspend, a healthy kubelet reports this for up to ten seconds.
 const leastNotReady = 30 * time.Second
 
-// defaultFlags are the settings users may replace.
+// defaultFlags returns the flags that users may override.
 func (c *Config) defaultFlags() map[string]string {
 	return map[string]string{
 		"emulated-version":          fmt.Sprintf("1.%d", cmp.Or(c.Minor, Minor())),
 		"allow-privileged":          "true",
 		"enable-aggregator-routing": "true",
-		"service-account-jwks-uri":  c.issuer() + "/openid/v1/jwks", // else it names this node alone
+		"service-account-jwks-uri":  c.issuer() + "/openid/v1/jwks", // the default names only this node
 		// The node's name need not resolve; its address is in the kubelet's certificate.
 		"kubelet-preferred-address-types":        "InternalIP,ExternalIP,Hostname",
 		"default-not-ready-toleration-seconds":   fmt.Sprint(int64(max(c.Toleration, leastNotReady).Seconds())),

@@ -14,72 +14,69 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// Config is what the API server is told. Start from [DefaultConfig].
+// Config configures the API server. Start from [DefaultConfig].
 type Config struct {
 	Log *slog.Logger
 
-	EtcdSocket    string         // unix socket of the etcd API it stores in
-	NodeIP        netip.Addr     // address it is reached at by other machines
+	EtcdSocket    string         // unix socket of the store's etcd API
+	NodeIP        netip.Addr     // address at which other machines reach this server
 	Port          int            // TCP port, on all addresses of the node
 	ServiceCIDRs  []netip.Prefix // Service addresses, one network or one of each family
-	BothFamilies  bool           // the node has addresses of both
+	BothFamilies  bool           // the node has IPv4 and IPv6 addresses
 	ClusterDomain string         // DNS domain of the cluster
 	PKI           *pki.Bundle    // certificates and keys
 
-	// Pods stay this long on a node that is gone, unless they say otherwise
-	// themselves. See [leastNotReady] for one that is not ready.
+	// Toleration is how long pods stay on an unreachable node, unless they set their own
+	// toleration. See [leastNotReady] for a node that is not ready.
 	Toleration time.Duration
 
-	// Args are the user's arguments, "flag=value" or "flag", for upstream's
-	// own flags.
+	// Args are the user's kube-apiserver arguments, as "flag=value" or "flag".
 	Args []string
 
-	// Minor is the minor version of Kubernetes whose API and features are served, this
-	// program's own or one of the three before. 0: its own.
+	// Minor is the Kubernetes minor version whose API and features are served: this binary's
+	// version or one of the three before it. 0 means this binary's version.
 	Minor int
 
-	// Revision is the newest revision of this node's history. Resource versions
-	// that belong to another history are told by it. Without it all of them are
-	// taken for this node's own.
+	// Revision returns the newest revision of this node's history. It is used to recognize resource
+	// versions from another history. If it is nil, all resource versions are treated as local.
 	Revision func() int64
-	// InSharedHistory reports whether a revision is one of the history that all members share, and
-	// whether they share one. Nil: they do not.
+	// InSharedHistory reports whether a revision belongs to the history that all members share, and
+	// whether they share one. Nil means that they do not.
 	InSharedHistory func(revision int64) (holds, shared bool)
 
-	// Cluster tells this cluster from all others, for good, and is the same on
-	// all its nodes. What every API server makes by itself gets its UID from it;
-	// without it, each node makes its own.
+	// Cluster is the permanent, unique ID of the cluster, the same on all nodes. Objects that every
+	// API server creates by itself derive their UIDs from it. If it is empty, each node generates
+	// its own UIDs.
 	Cluster string
 
-	// Past returns what is remembered of deleted objects at a key that holds
-	// nothing: bytes that are the same on nodes that know of the same deletes,
-	// and nil when nothing is remembered. An object that is made again gets
-	// another UID by it.
+	// Past returns a fingerprint of the known deletes of a key that has no value, or nil if there
+	// are none. It is the same on nodes that know the same deletes. It gives a recreated object a
+	// new UID.
 	Past func(key string) []byte
 
-	// CatchUp, when there is one, blocks until this node has all that another
-	// had at a revision of its own, or until that is not to be expected. Reads
-	// that ask for a state not older than that wait for it, for a few seconds.
+	// CatchUp, if set, blocks until this node has all changes that another node had at the given
+	// revision, or until they are no longer expected. Reads that ask for at least that revision
+	// wait for it for a few seconds.
 	CatchUp func(context.Context, crdt.Revision)
 
-	// Leads reports whether this node leads; it must not block. The API server's
-	// controllers make the writes that one node makes for all only then. Without
-	// it they always do.
+	// Leads reports whether this node is the leader. It must not block. The API server's
+	// controllers make cluster-wide writes only on the leader, or always if Leads is nil.
 	Leads func() bool
 
-	// Leader is where another member that leads serves its API; false while this node
-	// leads, or nobody. Nil: the node has no others.
+	// Leader returns the API address of the leader. It returns false if this node leads or there is
+	// no leader. It is nil on a node without peers.
 	Leader func() (netip.AddrPort, bool)
 
-	// Primary returns nil if this side may decide about workloads that must not run twice, or
-	// says why it may not. It may block for some seconds. Nil: it always may.
+	// Primary returns nil if this side of a partition may decide about workloads that must not run
+	// twice, or else the reason why not. It may block for a few seconds. If it is nil, this side
+	// always may.
 	Primary func(context.Context) error
 
-	// Paths are answered beside the Kubernetes API to those who may get them: they stand
-	// behind authentication and authorisation.
+	// Paths are extra HTTP paths, served next to the Kubernetes API. They require authentication
+	// and authorization.
 	Paths map[string]http.Handler
 
-	// Filter, when there is one, sees each request before all else does.
+	// Filter, if set, handles each request before all other handlers.
 	Filter func(http.Handler) http.Handler
 }
 
@@ -94,7 +91,7 @@ func DefaultConfig() Config {
 	}
 }
 
-// Validate says what is wrong, all of it at once.
+// Validate returns all errors in the configuration.
 func (c *Config) Validate() error {
 	var errs []error
 	add := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }

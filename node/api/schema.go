@@ -144,7 +144,7 @@ func (s *schemas) remember(key documentKey, doc *document) {
 	}
 }
 
-// buildV3 builds the document of one group and version, alone.
+// buildV3 builds the document of a single group and version.
 func (s *schemas) buildV3(service *restful.WebService) http.Handler {
 	alone := restful.NewContainer()
 	alone.Add(service)
@@ -153,8 +153,8 @@ func (s *schemas) buildV3(service *restful.WebService) http.Handler {
 	return m
 }
 
-// useOwnTypes makes a server of the chain keep the schemas of its own types
-// alone, in place of those of all of Kubernetes.
+// useOwnTypes makes a server of the chain keep only the schemas of its own types, instead of those
+// of all Kubernetes types.
 func useOwnTypes(config *genericapiserver.Config, types common.GetOpenAPIDefinitions) {
 	types = openapiutil.GetOpenAPIDefinitionsWithoutDisabledFeatures(types)
 	namer := openapi.NewDefinitionNamer(legacyscheme.Scheme, apiextensions.Scheme, aggregation.Scheme)

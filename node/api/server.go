@@ -27,29 +27,29 @@ import (
 	"github.com/mootkube/moot/node/api/usage"
 )
 
-// RunsFor is how long a server can serve: upstream's issues itself a certificate
-// for its own clients when it starts, and never another.
+// RunsFor is how long a server can run. Upstream issues a certificate for its loopback clients at
+// startup and never renews it.
 const RunsFor = 3 * 365 * 24 * time.Hour
 
 const (
-	// stopWithin bounds how long exec, port-forward and log streams keep a
-	// stopping server; watches end at once.
+	// stopWithin limits how long exec, port-forward and log streams delay a shutdown. Watches end
+	// at once.
 	stopWithin = 2 * time.Second
-	// startWithin bounds how long a stop waits for a start to be finished.
+	// startWithin limits how long a shutdown waits for startup to finish.
 	startWithin = 20 * time.Second
-	// readyPoll is how often a starting server is asked whether it is ready.
+	// readyPoll is the interval between readiness checks during startup.
 	readyPoll = 25 * time.Millisecond
 )
 
-// Server is one API server; see the package comment for its life.
+// Server is one API server. The package comment describes its lifecycle.
 type Server struct {
 	cfg   Config
 	opts  *options.ServerRunOptions
 	ready chan struct{}
 }
 
-// New checks cfg and the user's arguments and sets the process's feature
-// gates. It starts nothing.
+// New validates cfg and the user's arguments and sets the process's feature gates. It starts
+// nothing.
 func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("configure API server: %w", err)
@@ -61,21 +61,20 @@ func New(cfg Config) (*Server, error) {
 	return &Server{cfg: cfg, opts: opts, ready: make(chan struct{})}, nil
 }
 
-// NodePorts is the range of ports that the server gives to Services.
+// NodePorts returns the range of node ports for Services.
 func (s *Server) NodePorts() utilnet.PortRange { return s.opts.ServiceNodePortRange }
 
-// Ready is closed once the server answers requests and all its start-up work
-// is done.
+// Ready returns a channel that is closed once the server answers requests and has finished startup.
 func (s *Server) Ready() <-chan struct{} { return s.ready }
 
-// Run serves until ctx ends. The store must answer on its socket already.
+// Run serves until ctx ends. The store must already be serving on its socket.
 func (s *Server) Run(ctx context.Context) error {
-	rest.SetDefaultWarningHandler(rest.NoWarnings{}) // the daemon's own clients use what is deprecated knowingly
+	rest.SetDefaultWarningHandler(rest.NoWarnings{}) // the daemon's clients use deprecated APIs on purpose
 	listener, err := s.listen(ctx)
 	if err != nil {
 		return err
 	}
-	// The server closes it too; before it gets so far, nobody else does.
+	// The server closes the listener too, but only if it gets as far as serving.
 	defer listener.Close() //nolint:errcheck // closed twice after a normal run
 	s.opts.SecureServing.Listener = listener
 	server, schemas, err := s.build(ctx)
@@ -87,8 +86,7 @@ func (s *Server) Run(ctx context.Context) error {
 		return fmt.Errorf("prepare API server: %w", err)
 	}
 	schemas.forget()
-	// A start-up hook that is cut short ends the process: a start is finished
-	// before it is undone.
+	// A canceled post-start hook exits the process, so let startup finish before shutting down.
 	serve, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	group, serve := errgroup.WithContext(serve)
@@ -114,7 +112,7 @@ func (s *Server) Run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// finishStart blocks until the server is ready, for a bounded time.
+// finishStart waits until the server is ready, for at most startWithin.
 func (s *Server) finishStart(ctx context.Context) {
 	timer := time.NewTimer(startWithin)
 	defer timer.Stop()
@@ -140,8 +138,7 @@ func (s *Server) listen(ctx context.Context) (net.Listener, error) {
 	return listener, nil
 }
 
-// build assembles the chain of servers; some of their goroutines run from here
-// on and end with the server.
+// build assembles the server chain. Some of its goroutines start here and end with the server.
 func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas, error) {
 	if err := auditByDefault(s.opts, filepath.Dir(s.cfg.EtcdSocket)); err != nil {
 		return nil, nil, err
@@ -157,10 +154,10 @@ func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas
 	if err != nil {
 		return nil, nil, err
 	}
-	// It renews, every few seconds, a record that only serves to forward
-	// requests to API servers of other versions, which Moot does not do.
+	// This hook renews a record every few seconds. The record is only used to forward requests to
+	// API servers of other versions, which Moot does not do.
 	config.KubeAPIs.ControlPlane.Generic.DisabledPostStartHooks.Insert("peer-endpoint-reconciler-controller")
-	// The aggregator is the head of the chain: its handlers see each request.
+	// The aggregator is the head of the chain, so its handlers see every request.
 	head := &config.Aggregator.GenericConfig.Config
 	resources := &versionFilter{newest: func() crdt.Revision { return crdt.Revision(s.cfg.Revision()) }, holds: s.cfg.InSharedHistory, catchUp: s.cfg.CatchUp}
 	if s.cfg.Revision != nil {
@@ -233,7 +230,8 @@ func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas
 	return server, schemas, nil
 }
 
-// leader is how this server reaches that of the leader, nil when this node leads.
+// leader returns the client configuration for the leader's API server, or nil if there is no other
+// node that leads.
 func (s *Server) leader() *rest.Config {
 	if s.cfg.Leader == nil {
 		return nil
@@ -259,10 +257,10 @@ func onlyGet(next http.Handler) http.Handler {
 	})
 }
 
-// awaitReady closes the ready signal once /readyz says ok.
+// awaitReady closes the ready channel once /readyz returns OK.
 func (s *Server) awaitReady(ctx context.Context, config *rest.Config) error {
 	config = rest.CopyConfig(config)
-	config.Timeout = 15 * time.Second // under emulation an answer takes seconds
+	config.Timeout = 15 * time.Second // a response takes seconds under emulation
 	client, err := rest.HTTPClientFor(config)
 	if err != nil {
 		return fmt.Errorf("await API server: %w", err)
@@ -276,7 +274,7 @@ func (s *Server) awaitReady(ctx context.Context, config *rest.Config) error {
 		if err != nil {
 			return false, nil // not listening yet
 		}
-		_ = resp.Body.Close() // fails when the request ran out of time: ask again
+		_ = resp.Body.Close() // fails if the request timed out; the poll retries
 		return resp.StatusCode == http.StatusOK, nil
 	})
 	switch {

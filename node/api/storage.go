@@ -11,14 +11,14 @@ import (
 	"k8s.io/kubernetes/cmd/kube-apiserver/app"
 )
 
-// storageOptions gives a server of the chain the settings of each resource's storage,
-// changed by each of its functions in turn.
+// storageOptions provides the storage options of each resource to a server of the chain, after
+// applying its functions to them in order.
 type storageOptions struct {
 	generic.RESTOptionsGetter
 	changes []func(*generic.RESTOptions)
 }
 
-// GetRESTOptions is upstream's, changed.
+// GetRESTOptions returns the upstream options with the changes applied.
 func (s storageOptions) GetRESTOptions(resource schema.GroupResource, example runtime.Object) (generic.RESTOptions, error) {
 	options, err := s.RESTOptionsGetter.GetRESTOptions(resource, example)
 	if err != nil {
@@ -30,8 +30,8 @@ func (s storageOptions) GetRESTOptions(resource schema.GroupResource, example ru
 	return options, nil
 }
 
-// changeStorage changes what the servers of config store and how. Custom
-// resources are stored as upstream does.
+// changeStorage changes what the servers of config store and how. The storage of custom resources
+// is left as upstream has it.
 func changeStorage(config *app.Config, n *identities) {
 	change := func(server *genericapiserver.Config, changes ...func(*generic.RESTOptions)) {
 		server.RESTOptionsGetter = storageOptions{server.RESTOptionsGetter, changes}
@@ -41,9 +41,8 @@ func changeStorage(config *app.Config, n *identities) {
 	change(&config.Aggregator.GenericConfig.Config, n.decorate, packLarge)
 }
 
-// storeKindsAsV1 stores CustomResourceDefinitions in their present version and
-// not, as upstream still does, in one that is no longer served: what is stored
-// is read by others than the API server, who look for schemas in it.
+// storeKindsAsV1 stores CustomResourceDefinitions as v1. Upstream still stores them as v1beta1,
+// which is no longer served, but other components read schemas from the stored objects.
 func storeKindsAsV1(options *generic.RESTOptions) {
 	v1, v1beta1 := apiextensionsv1.SchemeGroupVersion, apiextensionsv1beta1.SchemeGroupVersion
 	options.StorageConfig.Codec = apiextensionsserver.Codecs.LegacyCodec(v1, v1beta1)

@@ -17,31 +17,31 @@ import (
 )
 
 const (
-	// keepalive is how often a packet goes to each peer, so that routers that translate
-	// addresses let its own in, and a peer with a new address is found.
+	// keepalive is the interval between packets to each peer. They keep NAT mappings open for the
+	// peer's packets, and let peers learn a changed address.
 	keepalive = 25 * time.Second
-	// silence is how long after a handshake there would have been another.
+	// silence is the time after a handshake within which a live peer completes another one.
 	silence = 3 * time.Minute
 )
 
-// Peer is another node's end.
+// Peer is the WireGuard endpoint of another node.
 type Peer struct {
 	Key      Key
 	Endpoint netip.AddrPort
-	Networks []netip.Prefix // what is behind it
+	Networks []netip.Prefix // networks routed to this peer
 }
 
-// Contact is when a peer was last heard from, by its key.
+// Contact maps each peer's key to the time of its last handshake.
 type Contact map[Key]time.Time
 
-// Heard says whether the peer answers: it has done so lately.
+// Heard reports whether the peer has answered recently.
 func (c Contact) Heard(key Key, now time.Time) bool {
 	last, ever := c[key]
 	return ever && now.Sub(last) < silence
 }
 
-// Sync has the device use a key and a UDP port, and know these peers alone. It returns who
-// was heard from before.
+// Sync sets the interface's key and UDP port and replaces its peers. It returns the handshake times
+// from before the change.
 func (d *Device) Sync(key Key, port int, peers []Peer) (Contact, error) {
 	client, err := wgctrl.New()
 	if err != nil {
@@ -75,7 +75,7 @@ func (d *Device) Sync(key Key, port int, peers []Peer) (Contact, error) {
 	return contactOf(have), nil
 }
 
-// isTaken says whether a UDP port is in use.
+// isTaken reports whether a UDP port is in use.
 func isTaken(port int) bool {
 	l, err := net.ListenUDP("udp", &net.UDPAddr{Port: port})
 	if err == nil {
@@ -84,7 +84,7 @@ func isTaken(port int) bool {
 	return errors.Is(err, syscall.EADDRINUSE)
 }
 
-// Contact tells who was heard from.
+// Contact returns the peers' last handshake times.
 func (d *Device) Contact() (Contact, error) {
 	have, err := d.read()
 	if err != nil {
@@ -103,7 +103,7 @@ func contactOf(d *wgtypes.Device) Contact {
 	return contact
 }
 
-// SetKey changes the private key alone. Packets wait until the peers know the new one.
+// SetKey changes only the private key. Traffic stalls until the peers know the new key.
 func (d *Device) SetKey(key Key) error {
 	client, err := wgctrl.New()
 	if err != nil {
@@ -111,14 +111,14 @@ func (d *Device) SetKey(key Key) error {
 	}
 	defer func() { _ = client.Close() }()
 	err = client.ConfigureDevice(d.Name, wgtypes.Config{PrivateKey: &key})
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // it gets the key when it is made
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // the interface gets the key when it is created
 		return fmt.Errorf("set key of %s: %w", d.Name, err)
 	}
 	return nil
 }
 
-// changes is what leads from the peers that there are to those that there should be. Removals
-// come last: a new key takes over the networks of the old one, and no packet is without a peer.
+// changes returns the updates that turn the current peers into the wanted ones. Removals come last,
+// so that a new key takes over the networks of the old one and every packet has a peer.
 func (d *Device) changes(have []wgtypes.Peer, want []Peer, now time.Time) []wgtypes.PeerConfig {
 	missing := map[Key]Peer{}
 	for _, p := range want {
@@ -156,9 +156,8 @@ func (d *Device) changes(have []wgtypes.Peer, want []Peer, now time.Time) []wgty
 	return append(out, removals...)
 }
 
-// moved says whether the device should look for a peer where it is said to be. While the
-// peer is heard from, the address that its packets come from is better: that is of the
-// router before it, for instance.
+// moved reports whether to reset a peer's endpoint to its announced address. While the peer
+// answers, the source address of its packets is better: it may be a NAT router's, for example.
 func (d *Device) moved(have wgtypes.Peer, want Peer, now time.Time) bool {
 	if have.Endpoint != nil && unmapped(have.Endpoint.AddrPort()) == want.Endpoint {
 		return false
