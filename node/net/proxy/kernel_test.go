@@ -194,17 +194,17 @@ func testServices(t *testing.T, mode Mode, binary string) {
 		t.Errorf("a Service without a backend: %v, want it refused at once", err)
 	}
 
-	remains, err := Leftovers(testConfig().Pins)
-	if err != nil || len(remains) == 0 {
-		t.Fatalf("%d things listed, %v", len(remains), err)
+	leftovers, err := Leftovers(testConfig().Pins)
+	if err != nil || len(leftovers) == 0 {
+		t.Fatalf("%d things listed, %v", len(leftovers), err)
 	}
-	for _, item := range remains {
+	for _, item := range leftovers {
 		if err := item.Remove(t.Context()); err != nil {
 			t.Errorf("%s: %v", item.Name, err)
 		}
 	}
-	if remains, err = Leftovers(testConfig().Pins); err != nil || len(remains) > 0 {
-		t.Errorf("still listed: %v, %v", remains, err)
+	if leftovers, err = Leftovers(testConfig().Pins); err != nil || len(leftovers) > 0 {
+		t.Errorf("still listed: %v, %v", leftovers, err)
 	}
 	rules, err := exec.CommandContext(t.Context(), "nft", "list", "ruleset").CombinedOutput()
 	if err != nil || strings.Contains(strings.ToLower(string(rules)), "kube-svc") || strings.Contains(string(rules), "shop") {

@@ -46,13 +46,13 @@ func TestValidate(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, edit := range map[string]func(*Config){
-		"mode":       func(c *Config) { c.Mode = "ipvs" },
-		"kubeconfig": func(c *Config) { c.Kubeconfig = "" },
-		"node":       func(c *Config) { c.NodeName = "" },
-		"address":    func(c *Config) { c.NodeIPs = nil },
-		"pins":       func(c *Config) { c.Pins = "moot" },
-		"doubts":     func(c *Config) { c.Unreachable = nil },
-		"logger":     func(c *Config) { c.Log = nil },
+		"mode":        func(c *Config) { c.Mode = "ipvs" },
+		"kubeconfig":  func(c *Config) { c.Kubeconfig = "" },
+		"node":        func(c *Config) { c.NodeName = "" },
+		"address":     func(c *Config) { c.NodeIPs = nil },
+		"pins":        func(c *Config) { c.Pins = "moot" },
+		"unreachable": func(c *Config) { c.Unreachable = nil },
+		"logger":      func(c *Config) { c.Log = nil },
 	} {
 		bad := cfg
 		edit(&bad)
