@@ -184,7 +184,6 @@ func (p pull) withoutRegistry(ctx context.Context, offer peerimage.Offer, source
 	if err := p.fetch(ctx, target, sources, minRateWithoutRegistry); err != nil {
 		return "", err
 	}
-	// Before the image has a name: without a label it would count as imported.
 	if err := recordAccess(ctx, store, target.Digest, labelFor(offer.Access, p.repository, p.fingerprint)); err != nil {
 		return "", err
 	}

@@ -12,7 +12,6 @@ import (
 	containerd "github.com/containerd/containerd/v2/client"
 	"github.com/containerd/containerd/v2/core/content"
 	"github.com/containerd/containerd/v2/core/images"
-	"github.com/containerd/containerd/v2/pkg/labels"
 	"github.com/containerd/containerd/v2/pkg/namespaces"
 	"github.com/containerd/errdefs"
 	"github.com/containerd/platforms"
@@ -28,6 +27,9 @@ import (
 const (
 	// importedLabel is followed by the digest of a repository's name.
 	importedLabel = "moot.local/imported."
+	// publicLabel is followed by the digest of the name of a repository that served the
+	// image without credentials.
+	publicLabel = "moot.local/public."
 	// accessLabel is followed by the fingerprint of credentials that the registry
 	// accepted. The value is the time of the first use.
 	accessLabel = "moot.local/access."
@@ -137,13 +139,6 @@ func manifestFor(ctx context.Context, store content.Store, image ocispec.Descrip
 
 // accessOf returns the access that the labels of an image's target give to credentials.
 func accessOf(recorded map[string]string, repository, fingerprint string) peerimage.Access {
-	pulled := false
-	for label := range recorded {
-		pulled = pulled || strings.HasPrefix(label, labels.LabelDistributionSource+".") || strings.HasPrefix(label, accessLabel)
-	}
-	if !pulled { // imported by an older version, or with ctr
-		return peerimage.Imported
-	}
 	for _, access := range []peerimage.Access{peerimage.Imported, peerimage.Public, peerimage.Authorized} {
 		if recorded[labelFor(access, repository, fingerprint)] != "" {
 			return access
@@ -152,12 +147,13 @@ func accessOf(recorded map[string]string, repository, fingerprint string) peerim
 	return ""
 }
 
+// labelFor returns the label that records access. Access without credentials is public.
 func labelFor(access peerimage.Access, repository, fingerprint string) string {
-	switch access {
-	case peerimage.Imported:
+	switch {
+	case access == peerimage.Imported:
 		return importedLabel + digest.FromString(repository).Encoded()
-	case peerimage.Public:
-		return accessLabel + peerimage.Fingerprint(repository, "", "")
+	case access == peerimage.Public || fingerprint == peerimage.Fingerprint(repository, "", ""):
+		return publicLabel + digest.FromString(repository).Encoded()
 	}
 	return accessLabel + fingerprint
 }
@@ -172,8 +168,10 @@ func recordAccess(ctx context.Context, store content.Store, target digest.Digest
 		return nil
 	}
 	fields := []string{"labels." + label}
-	for _, old := range surplusAccessLabels(info.Labels) {
-		fields = append(fields, "labels."+old) // without a value, which deletes it
+	if strings.HasPrefix(label, accessLabel) {
+		for _, old := range surplusAccessLabels(info.Labels) {
+			fields = append(fields, "labels."+old) // without a value, which deletes it
+		}
 	}
 	info.Labels = map[string]string{label: time.Now().UTC().Format(time.RFC3339)}
 	if _, err := store.Update(ctx, info, fields...); err != nil {

@@ -357,8 +357,9 @@ func TestAccessLabels(t *testing.T) {
 	mine := peerimage.Fingerprint(repository, "user", "right")
 	source := labels.LabelDistributionSource + ".example.com"
 	for label, want := range map[string]peerimage.Access{
-		"other": peerimage.Imported,
-		source:  "",
+		"other": "", // imported by an older version, or with ctr
+		labelFor(peerimage.Imported, repository, ""): peerimage.Imported,
+		source: "",
 		labelFor(peerimage.Authorized, repository, mine): peerimage.Authorized,
 		labelFor(peerimage.Authorized, repository, "x"):  "",
 		labelFor(peerimage.Public, repository, ""):       peerimage.Public,
@@ -374,5 +375,20 @@ func TestAccessLabels(t *testing.T) {
 	}
 	if got := surplusAccessLabels(recorded); len(got) != 1 || got[0] != accessLabel+"0" {
 		t.Errorf("dropped %v", got)
+	}
+}
+
+func TestRotatingTokensKeepPublicAccess(t *testing.T) {
+	const repository = "example.com/app"
+	anonymous := peerimage.Fingerprint(repository, "", "")
+	recorded := map[string]string{labelFor(peerimage.Authorized, repository, anonymous): "0"}
+	for i := range 2 * maxAccessLabels {
+		for _, old := range surplusAccessLabels(recorded) {
+			delete(recorded, old)
+		}
+		recorded[labelFor(peerimage.Authorized, repository, fmt.Sprint("token", i))] = "1"
+	}
+	if got := accessOf(recorded, repository, anonymous); got != peerimage.Public {
+		t.Errorf("access is %q", got)
 	}
 }
