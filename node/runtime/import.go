@@ -35,6 +35,8 @@ type Archive struct {
 	ImageName string
 	// Progress, if not nil, is kept up to date by the import.
 	Progress *Progress
+
+	tagged time.Time // for taggedLabel; zero: now
 }
 
 // Progress is the state of an import. It is safe to read at any time.
@@ -74,7 +76,7 @@ func importFrom(ctx context.Context, client *containerd.Client, from Archive) (I
 	if from.Progress == nil {
 		from.Progress = &Progress{}
 	}
-	opts := importOptions{imageName: from.ImageName, progress: from.Progress}
+	opts := importOptions{imageName: from.ImageName, progress: from.Progress, tagged: from.tagged}
 	in, what := from.Reader, "standard input"
 	if in == nil {
 		f, err := os.Open(from.Path)
@@ -113,6 +115,7 @@ type importOptions struct {
 	tagPrefix   string    // goes in front of a bare tag
 	imageName   string    // for an image without a name
 	progress    *Progress // may be nil
+	tagged      time.Time // for taggedLabel; zero: now
 }
 
 // importArchive stores the images in an archive and unpacks them for this machine.
@@ -197,7 +200,11 @@ func importImage(ctx context.Context, client *containerd.Client, image ocispec.D
 		}
 	}
 	refs := refsOf(name, image, chosen)
-	if err := nameImage(ctx, client.ImageService(), name, refs, chosen.target); err != nil {
+	tagged := time.Now()
+	if !opts.tagged.IsZero() && opts.tagged.Before(tagged) { // a future time would beat later imports
+		tagged = opts.tagged
+	}
+	if err := nameImage(ctx, client.ImageService(), name, refs, chosen.target, tagged); err != nil {
 		return name, err
 	}
 	return name, awaitImages(ctx, client, chosen.id.String(), refs...)
@@ -205,11 +212,11 @@ func importImage(ctx context.Context, client *containerd.Client, image ocispec.D
 
 // nameImage points refs to target. It pins name, which protects the image until the name points to
 // another one.
-func nameImage(ctx context.Context, store images.Store, name string, refs []string, target ocispec.Descriptor) error {
+func nameImage(ctx context.Context, store images.Store, name string, refs []string, target ocispec.Descriptor, tagged time.Time) error {
 	for _, ref := range refs {
 		img := images.Image{Name: ref, Target: target}
 		if ref == name {
-			img.Labels = map[string]string{pinnedLabel: pinnedValue, taggedLabel: formatTagged(time.Now())}
+			img.Labels = map[string]string{pinnedLabel: pinnedValue, taggedLabel: formatTagged(tagged)}
 		}
 		if err := putImage(ctx, store, img); err != nil {
 			return err

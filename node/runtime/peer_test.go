@@ -312,6 +312,37 @@ func TestPeersWithoutRegistry(t *testing.T) {
 	a.wantRefused(reg.host+"/public:2", "")
 }
 
+func TestPeersGetTimeOfPreloadedArchive(t *testing.T) {
+	n := inside(t)
+	if n == nil {
+		return
+	}
+	must(t, os.Mkdir(peerSockets, 0o700))
+	app, past, future := appImage(t), time.Unix(1e9, 0), time.Now().Add(24*time.Hour)
+	for tag, modified := range map[string]time.Time{"past": past, "future": future} {
+		file := filepath.Join(n.cfg.PreloadDir(), tag+".tar.gz")
+		saveImage(t, file, "example.com/app:"+tag, app)
+		must(t, os.Chtimes(file, modified, modified))
+	}
+	n.start()
+	client, err := Connect(t.Context(), n.cfg.SocketPath())
+	must(t, err)
+	defer func() { _ = client.Close() }()
+	tagged := func(tag string) time.Time {
+		offer, err := peerStore{client}.Lookup(t.Context(), peerimage.Query{Name: "example.com/app:" + tag, Platform: machine()})
+		if err != nil || offer == nil {
+			t.Fatalf("%s: no offer: %v", tag, err)
+		}
+		return offer.Tagged
+	}
+	if got := tagged("past"); !got.Equal(past) {
+		t.Errorf("an archive from %s was tagged at %s", past, got)
+	}
+	if got := tagged("future"); !got.Before(future) {
+		t.Errorf("an archive was tagged in the future, at %s", got)
+	}
+}
+
 // TestPeersOfOtherPlatforms checks that an import is offered for exactly the platforms in its archive.
 func TestPeersOfOtherPlatforms(t *testing.T) {
 	n := inside(t)

@@ -49,7 +49,7 @@ func pinImports(ctx context.Context, client *containerd.Client) error {
 			continue // no pod can use it
 		}
 		refs := refsOf(img.Name, img.Target, chosen)
-		if err := nameImage(ctx, client.ImageService(), img.Name, refs, img.Target); err != nil {
+		if err := nameImage(ctx, client.ImageService(), img.Name, refs, img.Target, img.UpdatedAt); err != nil {
 			return fmt.Errorf("pin image: %w", err)
 		}
 	}

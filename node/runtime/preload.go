@@ -81,7 +81,8 @@ func (r *Runtime) preload(ctx context.Context, client *containerd.Client) {
 			continue
 		}
 		start := time.Now()
-		done, err := importFrom(ctx, client, Archive{Path: path})
+		// The file's time, so that an old archive on a new node does not beat a newer import.
+		done, err := importFrom(ctx, client, Archive{Path: path, tagged: p.Modified})
 		if err != nil {
 			r.cfg.Log.Warn("preload image", "file", path, "error", err)
 			continue
