@@ -196,12 +196,13 @@ func TestChoose(t *testing.T) {
 		{Member: "private", Tagged: time.Unix(4, 0)},
 		{Member: "unknown", Access: "other", Tagged: time.Unix(5, 0)},
 	}
+	all := []Access{Imported, Public, Authorized}
 	for _, c := range []struct {
 		from    int
-		refused bool
+		allowed []Access
 		want    string
-	}{{0, false, "authorized"}, {0, true, "imported"}, {1, true, ""}, {2, false, "public"}, {3, false, ""}} {
-		if got, ok := Choose(offers[c.from:], c.refused); got.Member != c.want || ok != (c.want != "") {
+	}{{0, all, "authorized"}, {0, all[:2], "public"}, {0, all[:1], "imported"}, {1, all[:1], ""}, {2, all, "public"}, {3, all, ""}} {
+		if got, ok := Choose(offers[c.from:], c.allowed); got.Member != c.want || ok != (c.want != "") {
 			t.Errorf("%+v: chose %q", c, got.Member)
 		}
 	}

@@ -98,12 +98,10 @@ func serveFind(ctx context.Context, s *stream, store Store, q Query) error {
 }
 
 // Choose picks the image that a pod gets when the registry did not resolve its name: the
-// most recently tagged one that the pod may use. If the registry refused the request
-// or does not know the name, that can only be an imported image.
-func Choose(offers []Offer, refused bool) (best Offer, ok bool) {
+// most recently tagged one with an allowed kind of access.
+func Choose(offers []Offer, allowed []Access) (best Offer, ok bool) {
 	for _, o := range offers {
-		allowed := o.Access == Imported || !refused && (o.Access == Public || o.Access == Authorized)
-		if allowed && (!ok || o.Tagged.After(best.Tagged)) {
+		if slices.Contains(allowed, o.Access) && (!ok || o.Tagged.After(best.Tagged)) {
 			best, ok = o, true
 		}
 	}

@@ -26,20 +26,16 @@ import (
 	"github.com/mootkube/moot/node/peerimage"
 )
 
-// registryTimeout is how long a pull waits for the registry if a peer has an image that
-// the pod may use. Otherwise it waits as long as containerd does.
-const registryTimeout = 5 * time.Second
-
 // peerPuller is CRI's image service with a PullImage that uses the peers.
 // docs/images.md describes the rules.
 type peerPuller struct {
 	cri.ImageServiceServer // containerd's
 
-	client       *containerd.Client
-	peers        *peerimage.Exchange
-	registryDirs []string
-	snapshotter  string
-	log          *slog.Logger
+	client      *containerd.Client
+	peers       *peerimage.Exchange
+	registries  *registries
+	snapshotter string
+	log         *slog.Logger
 }
 
 // registerPeerPuller adds a containerd plugin that puts a peerPuller in front of CRI's
@@ -66,7 +62,7 @@ func (r *Runtime) registerPeerPuller() string {
 			}
 			p := &peerPuller{
 				ImageServiceServer: field.Interface().(cri.ImageServiceServer),
-				client:             client, peers: r.cfg.Peers, registryDirs: r.cfg.RegistryDirs, snapshotter: r.snapshotter, log: r.cfg.Log,
+				client:             client, peers: r.cfg.Peers, registries: &registries{dirs: r.cfg.RegistryDirs}, snapshotter: r.snapshotter, log: r.cfg.Log,
 			}
 			field.Set(reflect.ValueOf(p))
 			r.cfg.Peers.SetStore(peerStore{client})
@@ -94,41 +90,43 @@ func (p *peerPuller) PullImage(ctx context.Context, req *cri.PullImageRequest) (
 	if nameErr != nil || credsErr != nil {
 		return p.ImageServiceServer.PullImage(ctx, req) // reports the error
 	}
-	ctx, cancel := context.WithCancel(namespaces.WithNamespace(ctx, Namespace))
-	defer cancel()
+	ctx = namespaces.WithNamespace(ctx, Namespace)
 	u := pull{
 		peerPuller: p, request: req, name: named.String(), repository: named.Name(),
 		fingerprint: peerimage.Fingerprint(named.Name(), creds.user, creds.secret),
 	}
-	id, err := u.run(ctx, resolve(ctx, p.registryDirs, u.name, creds))
+	wait := p.registries.wait(reference.Domain(named))
+	id, err := u.run(ctx, p.registries.resolve(ctx, named, creds), wait)
 	if err != nil {
 		return nil, err
 	}
 	return &cri.PullImageResponse{ImageRef: id}, nil
 }
 
-// run returns the ID of the image.
-func (p pull) run(ctx context.Context, registry *resolution) (string, error) {
+// run returns the ID of the image. It uses the cluster's copy if the registry takes longer than wait.
+func (p pull) run(ctx context.Context, registry *resolution, wait time.Duration) (string, error) {
 	select {
 	case <-registry.done:
-	case <-time.After(registryTimeout):
+	case <-time.After(wait):
+	case <-ctx.Done():
+		return "", ctx.Err()
 	}
 	resolved := func() bool { return registry.finished() && registry.err == nil }
 	if !resolved() {
 		offers := p.peers.Find(ctx, peerimage.Query{Name: p.name, Platform: machine(), Credentials: p.fingerprint})
-		if offer, ok := peerimage.Choose(offers, registry.refused()); ok && !resolved() {
+		if offer, ok := peerimage.Choose(offers, registry.allowed()); ok && !resolved() {
 			id, err := p.withoutRegistry(ctx, offer, p.peers.Sources(offers, offer.Target.Digest))
 			if err == nil {
 				return id, nil
 			}
-			if <-registry.done; registry.err != nil {
-				return "", fmt.Errorf("copy image %q from peers: %w; the registry failed too: %w", p.name, err, registry.err)
+			if registryErr := registry.result(ctx); registryErr != nil {
+				return "", fmt.Errorf("copy image %q from peers: %w; the registry failed too: %w", p.name, err, registryErr)
 			}
 		}
 	}
-	if <-registry.done; registry.err != nil {
+	if err := registry.result(ctx); err != nil {
 		// containerd's wording, which users search for.
-		return "", fmt.Errorf("failed to pull and unpack image %q: failed to resolve reference %q: %w", p.name, p.name, registry.err)
+		return "", fmt.Errorf("failed to pull and unpack image %q: failed to resolve reference %q: %w", p.name, p.name, err)
 	}
 	id, err := p.withRegistry(ctx, registry.target)
 	if err != nil {

@@ -91,21 +91,26 @@ type testRegistry struct {
 	*httptest.Server
 	t         *testing.T
 	host      string
-	password  atomic.Value // string
-	status    atomic.Int32 // the answer to everything, if not zero
-	downloads sync.Map     // path of a blob to *atomic.Int32
+	password  atomic.Value  // string
+	status    atomic.Int32  // the answer to everything, if not zero
+	hangUp    chan struct{} // closed to end the requests that hang
+	downloads sync.Map      // path of a blob to *atomic.Int32
 }
 
 func newTestRegistry(t *testing.T) *testRegistry {
 	t.Helper()
-	r := &testRegistry{t: t}
+	r := &testRegistry{t: t, hangUp: make(chan struct{})}
 	r.password.Store("right")
 	images := registry.New(registry.Logger(log.New(io.Discard, "", 0)))
 	r.Server = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		_, password, _ := req.BasicAuth()
 		switch {
 		case r.status.Load() == statusHang:
-			<-req.Context().Done()
+			select {
+			case <-req.Context().Done():
+			case <-r.hangUp:
+				w.WriteHeader(http.StatusServiceUnavailable)
+			}
 		case r.status.Load() != 0:
 			w.WriteHeader(int(r.status.Load()))
 		case password != r.password.Load() && !strings.Contains(req.URL.Path, "/public/"):
@@ -299,8 +304,10 @@ func TestPeersWithoutRegistry(t *testing.T) {
 	reg.status.Store(http.StatusNotFound)
 	b.wantRefused(public, "")
 	reg.status.Store(statusHang)
-	must(t, b.pull(public, "", publicImage))
+	err = b.pull(public, "", publicImage)
 	reg.status.Store(http.StatusServiceUnavailable)
+	close(reg.hangUp)
+	must(t, err)
 	must(t, b.pull(public, "wrong", publicImage))
 	for range 2 { // before and after b has a copy
 		b.wantRefused(private, "")
