@@ -12,7 +12,13 @@ import (
 // ErrNoBlob means that a member does not have a blob.
 var ErrNoBlob = errors.New("no such blob")
 
+// ErrBusy means that a member has a blob, but is sending too many others. Try again later.
+var ErrBusy = errors.New("too many uploads")
+
 const (
+	// maxUploads is how many blobs a node sends at once. Without a limit, all nodes of a
+	// rollout would share one link, and each would find the source too slow.
+	maxUploads = 4
 	// rateWindow is the time over which the rate of a download is measured.
 	rateWindow = 5 * time.Second
 	// A client that takes no chunk for sendTimeout is disconnected.
@@ -59,7 +65,7 @@ func (d *download) Close() error {
 	return nil
 }
 
-func serveBlob(ctx context.Context, s *stream, store Store, blob digest.Digest) error {
+func (e *Exchange) serveBlob(ctx context.Context, s *stream, store Store, blob digest.Digest) error {
 	if err := blob.Validate(); err != nil {
 		return s.fail(err)
 	}
@@ -71,6 +77,12 @@ func serveBlob(ctx context.Context, s *stream, store Store, blob digest.Digest) 
 		return s.fail(err)
 	}
 	defer func() { _ = content.Close() }()
+	select {
+	case e.uploads <- struct{}{}:
+		defer func() { <-e.uploads }()
+	default:
+		return s.send(reply{Busy: true, Error: ErrBusy.Error()}) // older versions know only Error
+	}
 	if err := s.send(reply{}); err != nil {
 		return err
 	}

@@ -64,11 +64,14 @@ type Exchange struct {
 	cfg     Config
 	store   atomic.Pointer[Store]
 	streams atomic.Int32
+	uploads chan struct{} // semaphore
 	locks   locks
 }
 
 // New returns an exchange. It serves nothing before [Exchange.SetStore].
-func New(cfg Config) *Exchange { return &Exchange{cfg: cfg} }
+func New(cfg Config) *Exchange {
+	return &Exchange{cfg: cfg, uploads: make(chan struct{}, maxUploads)}
+}
 
 // SetStore starts serving the images in s.
 func (e *Exchange) SetStore(s Store) { e.store.Store(&s) }
@@ -84,6 +87,7 @@ type reply struct {
 	Error   string    `json:"error,omitempty"`
 	Offer   *Offer    `json:"offer,omitempty"`   // to find
 	Missing bool      `json:"missing,omitempty"` // to blob
+	Busy    bool      `json:"busy,omitempty"`    // to blob
 	Lock    lockState `json:"lock,omitempty"`    // to lock
 }
 
@@ -103,7 +107,7 @@ func (e *Exchange) Serve(ctx context.Context, conn net.Conn) {
 	case req.Find != nil:
 		err = serveFind(ctx, s, *store, *req.Find)
 	case req.Blob != "":
-		err = serveBlob(ctx, s, *store, req.Blob)
+		err = e.serveBlob(ctx, s, *store, req.Blob)
 	case req.Lock != "":
 		err = e.locks.serve(s, req.Lock)
 	default:
@@ -127,7 +131,9 @@ func (e *Exchange) call(ctx context.Context, member string, req request) (*strea
 	if err = s.send(req); err == nil {
 		err = s.receive(&r, time.Until(deadline))
 	}
-	if err == nil && r.Error != "" {
+	if err == nil && r.Busy {
+		err = ErrBusy
+	} else if err == nil && r.Error != "" {
 		err = errors.New(r.Error)
 	}
 	if err != nil {

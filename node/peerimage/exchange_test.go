@@ -188,6 +188,29 @@ func TestOpen(t *testing.T) {
 	})
 }
 
+func TestUploadsAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		members := newCluster(t, 2)
+		members["n1"].has.Store(true)
+		open := func(blob digest.Digest, want error) io.Closer {
+			r, err := members["n0"].Exchange.Open(t.Context(), "n1", blob, 1)
+			if !errors.Is(err, want) {
+				t.Fatalf("got %v, want %v", err, want)
+			}
+			return r
+		}
+		var last io.Closer
+		for range maxUploads {
+			last = open(testDigest, nil)
+		}
+		open(testDigest, ErrBusy)
+		open(digest.FromString("other"), ErrNoBlob)
+		_ = last.Close()
+		synctest.Wait()
+		open(testDigest, nil)
+	})
+}
+
 func TestChoose(t *testing.T) {
 	offers := []Offer{
 		{Member: "imported", Access: Imported, Tagged: time.Unix(1, 0)},

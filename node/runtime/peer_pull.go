@@ -210,11 +210,11 @@ func (p pull) withoutRegistry(ctx context.Context, offer peerimage.Offer, source
 
 func (p pull) fetch(ctx context.Context, target ocispec.Descriptor, sources []string, minRate int) error {
 	start := time.Now()
-	f := peerFetch{peers: p.peers, store: p.client.ContentStore(), sources: sources, minRate: minRate}
+	f := peerFetch{peers: p.peers, store: p.client.ContentStore(), name: p.nameWith(target.Digest), sources: sources, minRate: minRate}
 	if err := f.run(ctx, target); err != nil {
 		return err
 	}
-	p.log.Info("fetched image from peers", "image", p.name, "peers", sources, "bytes", f.bytes.Load(), "took", time.Since(start).Round(time.Millisecond))
+	p.log.Info("fetched image from peers", "image", p.name, "peers", f.sources, "bytes", f.bytes.Load(), "took", time.Since(start).Round(time.Millisecond))
 	return nil
 }
 
