@@ -75,7 +75,7 @@ func (s *kvService) rangeKeys(ctx context.Context, r *pb.RangeRequest) (*rangeRe
 	if err := checkRange(r); err != nil {
 		return nil, err
 	}
-	if !r.Serializable {
+	if !r.Serializable && !allowsStale(ctx) {
 		if err := s.store.Fresh(ctx); err != nil {
 			return nil, statusError(err)
 		}
@@ -94,7 +94,7 @@ func (s *kvService) rangeStream(r *pb.RangeRequest, stream grpc.ServerStream) er
 	if err := checkRangeStream(r); err != nil {
 		return err
 	}
-	if !r.Serializable {
+	if !r.Serializable && !allowsStale(stream.Context()) {
 		if err := s.store.Fresh(stream.Context()); err != nil {
 			return statusError(err)
 		}

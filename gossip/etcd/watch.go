@@ -57,7 +57,6 @@ type watch struct {
 
 	// Guarded by watchStream.mu.
 	gone      bool // cancelled or ended: nothing more may be sent
-	active    bool // had an event since the last progress tick
 	notifyDue bool // a tick has requested progress, which has not arrived yet
 	roundDue  bool // the round waits for this watch
 }
@@ -234,7 +233,8 @@ func (ws *watchStream) closeAll() {
 	}
 }
 
-// tick periodically requests progress for idle watches with progress_notify.
+// tick periodically requests progress for watches with progress_notify. Busy watches get it too,
+// because the API server may filter out all their events.
 func (ws *watchStream) tick() {
 	// The jitter keeps streams opened together from being notified together.
 	interval := ws.progressInterval + rand.N(ws.progressInterval/10+1)
@@ -247,11 +247,10 @@ func (ws *watchStream) tick() {
 		case <-ticker.C:
 			ws.mu.Lock()
 			for _, w := range ws.watches {
-				if w.notify && !w.active {
+				if w.notify {
 					w.notifyDue = true
 					w.source.Progress()
 				}
-				w.active = false
 			}
 			ws.mu.Unlock()
 		}

@@ -67,7 +67,7 @@ func (ws *watchStream) deliverSome(w *watch, events []store.Event) (int, error) 
 	if len(wanted) == 0 {
 		return n, nil
 	}
-	w.active, ws.sent = true, max(ws.sent, last)
+	ws.sent = max(ws.sent, last)
 	return n, ws.stream.SendMsg(&eventsResponse{header: header{ws.identity, last}, watchID: w.id, prevKV: w.prevKV, events: wanted})
 }
 

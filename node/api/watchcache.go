@@ -13,6 +13,8 @@ import (
 	"k8s.io/apiserver/pkg/storage/storagebackend"
 	"k8s.io/apiserver/pkg/storage/storagebackend/factory"
 	"k8s.io/client-go/tools/cache"
+
+	"github.com/mootkube/moot/gossip/etcd"
 )
 
 // uncachedResources is the default of --watch-cache-sizes. A watch cache keeps every
@@ -21,12 +23,12 @@ import (
 // the same process. So they are served from the store.
 const uncachedResources = "configmaps#0,secrets#0"
 
-// slowWatchLimit is how long an event may wait for a client. Then the watch is closed,
-// because the store's client queues events without a limit. The client resumes the watch.
+// slowWatchLimit is how long a client may stay behind. Then its watch is closed, because
+// the store's client queues events without a limit. The client resumes the watch.
 const slowWatchLimit = 30 * time.Second
 
-// improveUncached adds two features of the watch cache to resources that have none:
-// bookmarks, and a limit for slow clients.
+// improveUncached adds three features of the watch cache to resources that have none:
+// bookmarks, a limit for slow clients, and reads that do not wait for the leader.
 func improveUncached(options *generic.RESTOptions) {
 	inner := options.Decorator
 	options.Decorator = func(
@@ -45,6 +47,24 @@ func improveUncached(options *generic.RESTOptions) {
 // uncached is the storage of a resource without a watch cache.
 type uncached struct{ storage.Interface }
 
+// allowStale lets this node answer alone if the client accepts any resource version.
+func allowStale(ctx context.Context, resourceVersion string) context.Context {
+	if resourceVersion == "0" {
+		return etcd.AllowStale(ctx)
+	}
+	return ctx
+}
+
+// Get implements [storage.Interface].
+func (u uncached) Get(ctx context.Context, key string, opts storage.GetOptions, into runtime.Object) error {
+	return u.Interface.Get(allowStale(ctx, opts.ResourceVersion), key, opts, into)
+}
+
+// GetList implements [storage.Interface].
+func (u uncached) GetList(ctx context.Context, key string, opts storage.ListOptions, into runtime.Object) error {
+	return u.Interface.GetList(allowStale(ctx, opts.ResourceVersion), key, opts, into)
+}
+
 // Watch sends bookmarks if the client allows them. Without them, an informer of a quiet
 // resource falls behind compaction and has to list all objects again.
 func (u uncached) Watch(ctx context.Context, key string, opts storage.ListOptions) (watch.Interface, error) {
@@ -52,7 +72,7 @@ func (u uncached) Watch(ctx context.Context, key string, opts storage.ListOption
 		return expiredWatcher(), nil
 	}
 	opts.ProgressNotify = opts.ProgressNotify || opts.Predicate.AllowWatchBookmarks
-	source, err := u.Interface.Watch(ctx, key, opts)
+	source, err := u.Interface.Watch(allowStale(ctx, opts.ResourceVersion), key, opts)
 	if err != nil {
 		return nil, err
 	}
@@ -75,18 +95,26 @@ func expiredWatcher() watch.Interface {
 func forwardEvents(source watch.Interface, to chan<- watch.Event, stop <-chan struct{}) {
 	defer close(to)
 	defer source.Stop()
+	var behind time.Duration // spent waiting for the receiver since it last caught up
 	for {
+		if len(source.ResultChan()) == 0 {
+			behind = 0
+		}
 		select {
 		case event, open := <-source.ResultChan():
 			if !open {
 				return
 			}
+			start := time.Now()
 			select {
 			case to <- event:
-			case <-time.After(slowWatchLimit):
+			case <-time.After(slowWatchLimit - behind):
 				return
 			case <-stop:
 				return
+			}
+			if event.Type != watch.Added { // a long initial list may take any time
+				behind += time.Since(start)
 			}
 		case <-stop:
 			return

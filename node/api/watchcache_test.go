@@ -62,3 +62,26 @@ func TestUncachedWatchEndsForSlowClient(t *testing.T) {
 		}
 	})
 }
+
+func TestUncachedWatchEndsForClientThatStaysBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const events, each = 20, 7 * time.Second
+		for kind, want := range map[watch.EventType]int{watch.Added: events, watch.Modified: int(slowWatchLimit / each)} {
+			source, w := watchUncached(t, true)
+			for range events {
+				source.events.Action(kind, &corev1.Secret{})
+			}
+			got := 0
+			for range events {
+				<-time.After(each)
+				if _, open := <-w.ResultChan(); open {
+					got++
+				}
+			}
+			w.Stop()
+			if got != want {
+				t.Errorf("%s: got %d events, want %d", kind, got, want)
+			}
+		}
+	})
+}
