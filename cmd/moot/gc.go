@@ -15,23 +15,28 @@ import (
 type activity int
 
 const (
-	activityNormal activity = iota
+	// activityStarting is treated like idle. Most objects that live forever are allocated
+	// at startup. In a large heap they are spread over pages that can never be returned,
+	// which costs 50 MB.
+	activityStarting activity = iota
 	activityIdle
+	activityNormal
 	activityBusy
 )
 
 // GOGC for each activity.
 const (
-	gcIdle   = 15
+	gcIdle   = 20
 	gcNormal = 50
-	gcBusy   = 200
+	gcBusy   = 100
 )
 
 const (
 	gcSampleEvery = time.Second
-	gcQuietAfter  = 10       // samples without much work before the activity goes down
-	gcBusyCycles  = 2        // collections in one sample that make the daemon busy
-	gcActiveBytes = 32 << 20 // allocated in gcQuietAfter samples: more than an idle daemon does
+	gcQuietAfter  = 10        // samples without much work before the activity goes down
+	gcBusyCycles  = 2         // collections in one sample that make the daemon busy
+	gcActiveBytes = 32 << 20  // allocated in gcQuietAfter samples: more than an idle daemon does
+	gcStartBytes  = 768 << 20 // allocated until all components run, with some margin
 )
 
 // gcPacer derives the activity from samples of the runtime's counters.
@@ -48,6 +53,10 @@ func (p *gcPacer) sample(cycles, allocated uint64) {
 	p.cycles += cycles
 	p.allocated += allocated
 	switch {
+	case p.activity == activityStarting:
+		if p.allocated >= gcStartBytes {
+			*p = gcPacer{activity: activityNormal}
+		}
 	case p.activity == activityIdle && p.allocated >= gcActiveBytes:
 		*p = gcPacer{activity: activityNormal}
 	case p.activity != activityIdle && cycles >= gcBusyCycles:
@@ -66,7 +75,7 @@ func (p *gcPacer) sample(cycles, allocated uint64) {
 // bytes. Being busy may take another eighth of the memory at most.
 func (p *gcPacer) percent(live, memory uint64) int {
 	switch p.activity {
-	case activityIdle:
+	case activityStarting, activityIdle:
 		return gcIdle
 	case activityBusy:
 		return min(gcBusy, gcNormal+int(memory/8*100/max(live, 1)))
@@ -87,7 +96,7 @@ func paceGC(ctx context.Context) {
 		return samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
 	}
 	var pacer gcPacer
-	current := gcNormal
+	current := gcIdle
 	debug.SetGCPercent(current)
 	lastCycles, lastAllocated, _ := read()
 	tick := time.NewTicker(gcSampleEvery)

@@ -12,7 +12,9 @@ func TestGCPacerFollowsActivity(t *testing.T) {
 		cycles, allocated uint64
 		want              activity
 	}{
-		{"just started", 9, 0, megabyte / 2, activityNormal},
+		{"starting, with frequent collections", 7, 10, 100 * megabyte, activityStarting},
+		{"started", 1, 10, 100 * megabyte, activityNormal},
+		{"quiet for a while", 9, 0, megabyte / 2, activityNormal},
 		{"quiet for ten seconds", 1, 0, megabyte / 2, activityIdle},
 		{"quiet for a minute", 60, 0, megabyte / 2, activityIdle},
 		{"a burst, with frequent collections because the heap is tight", 1, 3, 60 * megabyte, activityNormal},
@@ -40,13 +42,13 @@ func TestGCPercent(t *testing.T) {
 		live, memory uint64
 		want         int
 	}{
-		{"idle", activityIdle, 100 * megabyte, 16384 * megabyte, 15},
+		{"idle", activityIdle, 100 * megabyte, 16384 * megabyte, 20},
 		{"normal", activityNormal, 100 * megabyte, 16384 * megabyte, 50},
-		{"busy", activityBusy, 100 * megabyte, 16384 * megabyte, 200},
-		{"busy on a small machine", activityBusy, 128 * megabyte, 1024 * megabyte, 150},
-		{"busy with a large heap", activityBusy, 1024 * megabyte, 4096 * megabyte, 100},
+		{"busy", activityBusy, 100 * megabyte, 16384 * megabyte, 100},
+		{"busy on a small machine", activityBusy, 512 * megabyte, 1024 * megabyte, 75},
+		{"busy with a large heap", activityBusy, 2048 * megabyte, 4096 * megabyte, 75},
 		{"busy with unknown memory", activityBusy, 100 * megabyte, 0, 50},
-		{"busy with an empty heap", activityBusy, 0, 1024 * megabyte, 200},
+		{"busy with an empty heap", activityBusy, 0, 1024 * megabyte, 100},
 	} {
 		if got := (&gcPacer{activity: c.activity}).percent(c.live, c.memory); got != c.want {
 			t.Errorf("%s: %d %%, want %d", c.what, got, c.want)
