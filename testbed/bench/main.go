@@ -39,6 +39,7 @@ import (
 const (
 	roleInside   = "inside"
 	roleUpstream = "upstream"
+	roleSpin     = "spin"
 )
 
 // settings are the flags.
@@ -58,6 +59,8 @@ type settings struct {
 	skip     string
 	mootArgs []string
 	shares   int
+	busy     int
+	cgroup   []string
 }
 
 func main() {
@@ -76,6 +79,8 @@ func run(ctx context.Context, args []string) error {
 		switch args[0] {
 		case roleInside:
 			return runInside(ctx, args[1:])
+		case roleSpin:
+			return spin(ctx)
 		case roleUpstream:
 			return runUpstream(args[1:])
 		}
@@ -89,6 +94,11 @@ func run(ctx context.Context, args []string) error {
 			return err
 		}
 		defer func() { _ = os.RemoveAll(s.dir) }()
+	}
+	stop, err := startSpinning(ctx, s.busy)
+	defer stop()
+	if err != nil {
+		return err
 	}
 	return compare(ctx, s)
 }
@@ -110,6 +120,14 @@ func parse(args []string) (settings, error) {
 	flags.StringVar(&s.profiles, "profiles", "", "directory for CPU and heap profiles of moot")
 	flags.StringVar(&s.skip, "skip", "", "parts of a round to leave out: pods,restart,reboot")
 	flags.IntVar(&s.shares, "shares", 100, "how many times the share of processor time of another process a node gets, against what else runs here")
+	flags.IntVar(&s.busy, "busy", 0, "processes that use a core each during the run; combine it with -shares 1")
+	flags.Func("cgroup", "FILE=VALUE to write to the node's cgroup, such as memory.max=1G (repeat)", func(arg string) error {
+		if !strings.Contains(arg, "=") {
+			return errors.New("want FILE=VALUE")
+		}
+		s.cgroup = append(s.cgroup, arg)
+		return nil
+	})
 	flags.Func("moot-arg", "flag for moot up (repeat)", func(arg string) error {
 		s.mootArgs = append(s.mootArgs, arg)
 		return nil

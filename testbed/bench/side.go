@@ -28,8 +28,9 @@ type side struct {
 	images   []string // files to import
 	cluster  *testbed.Cluster
 	initPID  int
-	id       string // of the cluster, names its cgroups
-	shares   int    // of processor time
+	id       string   // of the cluster, names its cgroups
+	shares   int      // of processor time
+	cgroup   []string // FILE=VALUE
 	results  results
 }
 
@@ -65,7 +66,7 @@ func newSide(s settings, name string, daemon []string, binaries map[string]strin
 		return nil, err
 	}
 	return &side{
-		name: name, cfg: cfg, images: images, cluster: cluster, shares: s.shares,
+		name: name, cfg: cfg, images: images, cluster: cluster, shares: s.shares, cgroup: s.cgroup,
 		results: results{starts: map[string][]startResult{}},
 	}, nil
 }
@@ -134,7 +135,7 @@ func (s *side) timed(ctx context.Context, kind string, begin func(context.Contex
 		return true
 	})
 	if err == nil && s.id != "" {
-		err = setShares(s.id, s.shares)
+		err = errors.Join(setShares(s.id, s.shares), setLimits(s.id, s.cgroup))
 	}
 	var times startTimes
 	if err == nil && !started.IsZero() {

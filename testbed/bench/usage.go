@@ -61,6 +61,24 @@ func setShares(id string, times int) error {
 	return nil
 }
 
+// setLimits writes each FILE=VALUE to a cluster's cgroup. With cgroup v1, the file's prefix
+// names the hierarchy.
+func setLimits(id string, settings []string) error {
+	group := "moot-testbed-" + id
+	for _, setting := range settings {
+		file, value, _ := strings.Cut(setting, "=")
+		dir := filepath.Join(cgroupMount, group)
+		if _, err := os.Stat(dir); err != nil {
+			controller, _, _ := strings.Cut(file, ".")
+			dir = filepath.Join(cgroupMount, controller, group)
+		}
+		if err := os.WriteFile(filepath.Join(dir, file), []byte(value), 0); err != nil {
+			return fmt.Errorf("-cgroup %s: %w", setting, err)
+		}
+	}
+	return nil
+}
+
 // keyed finds the number after a key in lines of "key value" or "key: value".
 func keyed(raw []byte, key string) (int64, error) {
 	for line := range strings.Lines(string(raw)) {
