@@ -62,7 +62,7 @@ func warnExpiring(dir string, started, now time.Time) []string {
 		case e.File == pki.PeersFile:
 			advice = "run moot keys rotate on one node"
 		case e.Authority:
-			advice = "renew it on all nodes, see https://github.com/mootkube/moot/blob/main/docs/CERTIFICATES.md"
+			advice = "renew it on all nodes, see https://github.com/mootkube/moot/blob/main/docs/security.md#renew-the-kubernetes-cas"
 		}
 		warn(path, e.At, advice)
 	}
