@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"os"
+	"runtime"
 	"runtime/debug"
 	"runtime/metrics"
 	"time"
@@ -15,9 +16,9 @@ import (
 type activity int
 
 const (
-	// activityStarting is treated like idle. Most objects that live forever are allocated
-	// at startup. In a large heap they are spread over pages that can never be returned,
-	// which costs 50 MB.
+	// activityStarting keeps the heap at gcStartHeap. Most objects that live forever are
+	// allocated at startup. In a larger heap they are spread over pages that can never be
+	// returned, which costs 50 MB.
 	activityStarting activity = iota
 	activityIdle
 	activityNormal
@@ -36,7 +37,9 @@ const (
 	gcQuietAfter  = 10        // samples without much work before the activity goes down
 	gcBusyCycles  = 2         // collections in one sample that make the daemon busy
 	gcActiveBytes = 32 << 20  // allocated in gcQuietAfter samples: more than an idle daemon does
-	gcStartBytes  = 768 << 20 // allocated until all components run, with some margin
+	gcBurstBytes  = 8 << 20   // allocated within one sample: the same
+	gcStartBytes  = 512 << 20 // allocated until all components run
+	gcStartHeap   = 80 << 20
 )
 
 // gcPacer derives the activity from samples of the runtime's counters.
@@ -71,11 +74,21 @@ func (p *gcPacer) sample(cycles, allocated uint64) {
 	}
 }
 
+// collected takes the bytes allocated since the previous sample, after a collection. Work
+// that arrives at an idle daemon should cause one early collection, not several.
+func (p *gcPacer) collected(allocated uint64) {
+	if p.activity == activityIdle && allocated >= gcBurstBytes {
+		*p = gcPacer{activity: activityNormal}
+	}
+}
+
 // percent returns GOGC for a live heap on a machine with the given memory, both in
 // bytes. Being busy may take another eighth of the memory at most.
 func (p *gcPacer) percent(live, memory uint64) int {
 	switch p.activity {
-	case activityStarting, activityIdle:
+	case activityStarting:
+		return max(gcIdle, int(gcStartHeap*100/max(live, 4<<20))-100)
+	case activityIdle:
 		return gcIdle
 	case activityBusy:
 		return min(gcBusy, gcNormal+int(memory/8*100/max(live, 1)))
@@ -96,20 +109,29 @@ func paceGC(ctx context.Context) {
 		return samples[0].Value.Uint64(), samples[1].Value.Uint64(), samples[2].Value.Uint64()
 	}
 	var pacer gcPacer
-	current := gcIdle
+	current := gcNormal
 	debug.SetGCPercent(current)
 	lastCycles, lastAllocated, _ := read()
 	tick := time.NewTicker(gcSampleEvery)
 	defer tick.Stop()
+	collections := make(chan struct{}, 1)
+	notifyOfGC(ctx, collections)
 	for {
+		ticked := false
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+			ticked = true
+		case <-collections:
 		}
 		cycles, allocated, live := read()
-		pacer.sample(cycles-lastCycles, allocated-lastAllocated)
-		lastCycles, lastAllocated = cycles, allocated
+		if ticked {
+			pacer.sample(cycles-lastCycles, allocated-lastAllocated)
+			lastCycles, lastAllocated = cycles, allocated
+		} else {
+			pacer.collected(allocated - lastAllocated)
+		}
 		// Each change stops the world, and a busy heap moves all the time: skip small steps.
 		want := pacer.percent(live, memory)
 		if want >= current-current/10 && want <= current+current/10 {
@@ -121,4 +143,17 @@ func paceGC(ctx context.Context) {
 			debug.FreeOSMemory() // the runtime would take minutes to return it
 		}
 	}
+}
+
+// notifyOfGC signals after each collection until ctx ends, without blocking.
+func notifyOfGC(ctx context.Context, signal chan<- struct{}) {
+	runtime.AddCleanup(new(*int), func(struct{}) { // tiny objects without pointers may never be freed
+		select {
+		case signal <- struct{}{}:
+		default:
+		}
+		if ctx.Err() == nil {
+			notifyOfGC(ctx, signal)
+		}
+	}, struct{}{})
 }

@@ -12,7 +12,7 @@ func TestGCPacerFollowsActivity(t *testing.T) {
 		cycles, allocated uint64
 		want              activity
 	}{
-		{"starting, with frequent collections", 7, 10, 100 * megabyte, activityStarting},
+		{"starting, with frequent collections", 5, 10, 100 * megabyte, activityStarting},
 		{"started", 1, 10, 100 * megabyte, activityNormal},
 		{"quiet for a while", 9, 0, megabyte / 2, activityNormal},
 		{"quiet for ten seconds", 1, 0, megabyte / 2, activityIdle},
@@ -35,6 +35,15 @@ func TestGCPacerFollowsActivity(t *testing.T) {
 	}
 }
 
+func TestGCPacerReactsToTheFirstCollectionOfABurst(t *testing.T) {
+	for allocated, want := range map[uint64]activity{megabyte: activityIdle, 20 * megabyte: activityNormal} {
+		p := gcPacer{activity: activityIdle}
+		if p.collected(allocated); p.activity != want {
+			t.Errorf("%d bytes: activity %d, want %d", allocated, p.activity, want)
+		}
+	}
+}
+
 func TestGCPercent(t *testing.T) {
 	for _, c := range []struct {
 		what         string
@@ -42,6 +51,8 @@ func TestGCPercent(t *testing.T) {
 		live, memory uint64
 		want         int
 	}{
+		{"starting", activityStarting, 20 * megabyte, 16384 * megabyte, 300},
+		{"starting with a large heap", activityStarting, 200 * megabyte, 16384 * megabyte, 20},
 		{"idle", activityIdle, 100 * megabyte, 16384 * megabyte, 20},
 		{"normal", activityNormal, 100 * megabyte, 16384 * megabyte, 50},
 		{"busy", activityBusy, 100 * megabyte, 16384 * megabyte, 100},
