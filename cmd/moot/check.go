@@ -15,11 +15,10 @@ func newCheck() *cobra.Command {
 	var output string
 	cmd := &cobra.Command{
 		Use:   "check",
-		Short: "Tell what is wrong with the settings and with this machine, before anything starts",
-		Long: `Look at the settings, which are those of moot up: its flags, ` + defaultConfigFile + `
-and the files that they name; then at the kernel, the tools, the ports and the disk
-that a node needs. Nothing is changed. The exit status is 1 when a node could not
-start.`,
+		Short: "Check the settings and this machine before a node starts",
+		Long: `Check the settings of moot up: its flags, ` + defaultConfigFile + ` and the files
+that they name. Then check the kernel, tools, ports, memory and disk.
+Nothing is changed. The exit status is 1 if a node could not start.`,
 		Example: `  sudo moot check
   sudo moot check --config new.yaml           # before it replaces ` + defaultConfigFile + `
   sudo moot check --kubelet-arg max-pods=50 -o json`,
