@@ -16,7 +16,7 @@ import (
 type activity int
 
 const (
-	// activityStarting keeps the heap at gcStartHeap. Most objects that live forever are
+	// activityStarting keeps the heap as tight as an idle one. Most objects that live forever are
 	// allocated at startup. In a larger heap they are spread over pages that can never be
 	// returned, which costs 50 MB.
 	activityStarting activity = iota
@@ -34,12 +34,12 @@ const (
 
 const (
 	gcSampleEvery = time.Second
-	gcQuietAfter  = 10        // samples without much work before the activity goes down
-	gcBusyCycles  = 2         // collections in one sample that make the daemon busy
-	gcActiveBytes = 32 << 20  // allocated in gcQuietAfter samples: more than an idle daemon does
-	gcBurstBytes  = 8 << 20   // allocated within one sample: the same
-	gcStartBytes  = 512 << 20 // allocated until all components run
-	gcStartHeap   = 80 << 20
+	gcQuietAfter  = 10       // samples without much work before the activity goes down
+	gcBusyCycles  = 2        // collections in one sample that make the daemon busy
+	gcActiveBytes = 32 << 20 // allocated in gcQuietAfter samples: more than an idle daemon does
+	gcBurstBytes  = 8 << 20  // allocated within one sample: the same
+	gcStartBytes  = 1 << 30  // allocated until all components and the first pods run
+	gcStartHeap   = 40 << 20 // a smaller heap would only need more collections
 )
 
 // gcPacer derives the activity from samples of the runtime's counters.

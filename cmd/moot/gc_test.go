@@ -12,7 +12,7 @@ func TestGCPacerFollowsActivity(t *testing.T) {
 		cycles, allocated uint64
 		want              activity
 	}{
-		{"starting, with frequent collections", 5, 10, 100 * megabyte, activityStarting},
+		{"starting, with frequent collections", 10, 10, 100 * megabyte, activityStarting},
 		{"started", 1, 10, 100 * megabyte, activityNormal},
 		{"quiet for a while", 9, 0, megabyte / 2, activityNormal},
 		{"quiet for ten seconds", 1, 0, megabyte / 2, activityIdle},
@@ -51,7 +51,7 @@ func TestGCPercent(t *testing.T) {
 		live, memory uint64
 		want         int
 	}{
-		{"starting", activityStarting, 20 * megabyte, 16384 * megabyte, 300},
+		{"starting", activityStarting, 10 * megabyte, 16384 * megabyte, 300},
 		{"starting with a large heap", activityStarting, 200 * megabyte, 16384 * megabyte, 20},
 		{"idle", activityIdle, 100 * megabyte, 16384 * megabyte, 20},
 		{"normal", activityNormal, 100 * megabyte, 16384 * megabyte, 50},
