@@ -198,7 +198,7 @@ func TestResetRemovesTheNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"running pods: 1", "pvc-1", "/var/lib/moot/volumes/pvc-1/disk", "except for config.json, seccomp", "stay: images"} {
+	for _, want := range []string{"running pods: 1", "pvc-1", "/var/lib/moot/volumes/pvc-1/disk", "except for config.json, seccomp", "are kept: images"} {
 		if !strings.Contains(names(items), want) {
 			t.Errorf("%q is not listed:\n%s", want, names(items))
 		}
