@@ -86,11 +86,11 @@ func (c Config) Validate() error {
 	case !c.Subnet.Addr().Is4() || c.Subnet.Bits() != 24 || c.Subnet.Masked() != c.Subnet:
 		return fmt.Errorf("testbed: subnet %s is not an IPv4 /24", c.Subnet)
 	case !c.Standalone && (c.Port == 0 || len(c.TokenCommand) == 0):
-		return errors.New("testbed: no port or token to join by")
+		return errors.New("testbed: no port or token for joining")
 	case c.Disk != 0 && (c.Disk < MinDisk || c.Disk > MaxDisk):
-		return fmt.Errorf("testbed: a disk of %d bytes: %d to %d are possible", c.Disk, int64(MinDisk), int64(MaxDisk))
+		return fmt.Errorf("testbed: disk of %d bytes: want %d to %d", c.Disk, int64(MinDisk), int64(MaxDisk))
 	case c.ReadyTimeout <= 0:
-		return errors.New("testbed: no time to become ready")
+		return errors.New("testbed: no timeout for becoming ready")
 	}
 	return nil
 }
@@ -127,7 +127,7 @@ func (c *Cluster) Up(ctx context.Context, n int) error {
 		return errors.New("testbed needs root: namespaces, mounts and cgroups; run it with sudo")
 	}
 	if n < 1 || n > maxNodes {
-		return fmt.Errorf("%d nodes: 1 to %d are possible", n, maxNodes)
+		return fmt.Errorf("%d nodes: want 1 to %d", n, maxNodes)
 	}
 	if err := c.checkDaemon(); err != nil {
 		return err
@@ -332,7 +332,7 @@ func refuseMounts(dir string) error {
 	}
 	for line := range strings.Lines(string(b)) {
 		if f := strings.Fields(line); len(f) > 4 && strings.HasPrefix(f[4], dir+"/") {
-			return fmt.Errorf("remove %s: %s is mounted, by no command of testbed: unmount it first", dir, f[4])
+			return fmt.Errorf("remove %s: %s was not mounted by testbed: unmount it first", dir, f[4])
 		}
 	}
 	return nil

@@ -52,7 +52,7 @@ func CanDelay() error {
 // earlier delay, and zero removes it. The delay survives a crash.
 func (c *Cluster) Delay(ctx context.Context, delay, jitter time.Duration, nodes ...string) error {
 	if delay < 0 || delay > MaxDelay || jitter < 0 || jitter > delay {
-		return fmt.Errorf("delay packets by %s, more or less by %s: 0 to %s are possible, and no more jitter than delay", delay, jitter, MaxDelay)
+		return fmt.Errorf("delay packets by %s with jitter %s: want 0 to %s, and no more jitter than delay", delay, jitter, MaxDelay)
 	}
 	if err := CanDelay(); err != nil {
 		return err

@@ -44,12 +44,12 @@ func (c *Cluster) makeDisk(ctx context.Context, n *nodeState) error {
 	}
 	mkfs, err := lookPath("mkfs.ext4", machinePath)
 	if err != nil {
-		return fmt.Errorf("make disk: %w: install the package e2fsprogs", err)
+		return fmt.Errorf("create disk: %w: install the package e2fsprogs", err)
 	}
 	part := file + ".part"
 	out, err := exec.CommandContext(ctx, mkfs, "-q", "-F", "-m", "0", part, fmt.Sprintf("%dk", n.Disk.Bytes>>10)).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("make disk: %w: %s", err, out)
+		return fmt.Errorf("create disk: %w: %s", err, out)
 	}
 	return os.Rename(part, file)
 }
@@ -64,7 +64,7 @@ func mountDisk(disk string, b bootConfig) error {
 		return err
 	}
 	if out, err := exec.Command("mount", "-n", "-t", "ext4", "-o", "loop", b.Disk, to).CombinedOutput(); err != nil {
-		return fmt.Errorf("mount the node's own disk, which takes a loop device and ext4: %w: %s", err, out)
+		return fmt.Errorf("mount the node's separate disk, which needs a loop device and ext4: %w: %s", err, out)
 	}
 	return nil
 }
@@ -99,7 +99,7 @@ func (c *Cluster) Fill(_ context.Context, nodes ...string) error {
 // or a few writes.
 func (c *Cluster) SlowDown(_ context.Context, writes int, nodes ...string) error {
 	if writes < 0 {
-		return fmt.Errorf("%d writes a second: 0 or more are possible", writes)
+		return fmt.Errorf("%d writes a second: want 0 or more", writes)
 	}
 	return c.changeDisks(nodes, func(d *diskState) { d.Writes = writes })
 }
@@ -123,7 +123,7 @@ func (c *Cluster) changeDisks(nodes []string, change func(*diskState)) error {
 	return c.withNodes(nodes, func(s *state, ns []*nodeState) error {
 		for _, n := range ns {
 			if n.Disk == nil {
-				return fmt.Errorf("%s has no disk of its own: the cluster was made without", n.Name)
+				return fmt.Errorf("%s has no separate disk: the cluster was created without disks", n.Name)
 			}
 			change(n.Disk)
 			if err := c.save(s); err != nil {

@@ -91,7 +91,7 @@ func loops(t *testing.T, c *Cluster) (files []string) {
 
 func TestNoDisk(t *testing.T) {
 	c := up(t, 1, nil)
-	if err := c.Fill(t.Context(), "n1"); err == nil || !strings.Contains(err.Error(), "no disk of its own") {
+	if err := c.Fill(t.Context(), "n1"); err == nil || !strings.Contains(err.Error(), "no separate disk") {
 		t.Errorf("fill without a disk: %v", err)
 	}
 }

@@ -264,7 +264,7 @@ func (s *supervisor) start(r request, logFile *os.File) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.daemon.PID != 0 {
-		return errors.New("the daemon runs already")
+		return errors.New("the daemon is already running")
 	}
 	null, err := os.Open("/dev/null")
 	if err != nil {
@@ -299,19 +299,19 @@ func (s *supervisor) end(sig unix.Signal, patience time.Duration) error {
 	pid, gone := s.daemon.PID, s.gone
 	if pid == 0 {
 		s.mu.Unlock()
-		return errors.New("the daemon does not run")
+		return errors.New("the daemon is not running")
 	}
 	// The pid cannot have been reused: only we reap the daemon, and that needs the lock.
 	err := unix.Kill(pid, sig)
 	s.mu.Unlock()
 	if err != nil {
-		return fmt.Errorf("end the daemon: %w", err)
+		return fmt.Errorf("stop the daemon: %w", err)
 	}
 	select {
 	case <-gone:
 		return nil
 	case <-time.After(patience):
-		return fmt.Errorf("end the daemon: it lives on %s after %s", patience, unix.SignalName(sig))
+		return fmt.Errorf("stop the daemon: still running %s after %s", patience, unix.SignalName(sig))
 	}
 }
 

@@ -101,7 +101,7 @@ func (c *Cluster) joinEnv(ctx context.Context, s *state, n *nodeState) ([]string
 		}
 		return []string{"MOOT_JOIN=" + netip.AddrPortFrom(m.Addr, c.cfg.Port).String(), "MOOT_TOKEN=" + token}, nil
 	}
-	return nil, fmt.Errorf("start %s: it is no member yet, and no member is on that it could join", n.Name)
+	return nil, fmt.Errorf("start %s: it is not a member yet, and no member is running that it could join", n.Name)
 }
 
 // token creates a join token on a member.

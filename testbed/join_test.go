@@ -62,7 +62,7 @@ func TestJoin(t *testing.T) {
 	if err := c.Crash(t.Context(), "n1", "n2", "n3"); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.Start(t.Context(), "n2"); err == nil || !strings.Contains(err.Error(), "no member is on") {
+	if err := c.Start(t.Context(), "n2"); err == nil || !strings.Contains(err.Error(), "no member is running") {
 		t.Errorf("start of a stranger alone: %v", err)
 	}
 }

@@ -43,11 +43,11 @@ func (c *Cluster) Machine(_ context.Context, name string) (*Machine, error) {
 			return nil
 		}
 		if len(s.Machines) >= maxMachines {
-			return fmt.Errorf("make machine %s: there are %d already", name, len(s.Machines))
+			return fmt.Errorf("create machine %s: there are %d already", name, len(s.Machines))
 		}
 		m := &machineState{Name: name, Addr: host(s.Subnet, firstMachine+len(s.Machines))}
 		if err := c.startMachine(s, m); err != nil {
-			return fmt.Errorf("make machine %s: %w", name, err)
+			return fmt.Errorf("create machine %s: %w", name, err)
 		}
 		out = s.machine(m)
 		return nil
@@ -157,7 +157,7 @@ func (m *Machine) Route(to netip.Prefix, via netip.Addr) error {
 	defer h.Close()
 	dst := &net.IPNet{IP: to.Masked().Addr().AsSlice(), Mask: net.CIDRMask(to.Bits(), 32)}
 	if err := h.RouteReplace(&netlink.Route{Dst: dst, Gw: via.AsSlice()}); err != nil {
-		return fmt.Errorf("route %s by %s on %s: %w", to, via, m.Name, err)
+		return fmt.Errorf("route %s via %s on %s: %w", to, via, m.Name, err)
 	}
 	return nil
 }

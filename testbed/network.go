@@ -74,7 +74,7 @@ func (c *Cluster) createBridge(subnet netip.Prefix) error {
 		}
 		self := fmt.Sprintf("/proc/self/task/%d/ns/net", unix.Gettid())
 		if err := unix.Mount(self, file, "", unix.MS_BIND, ""); err != nil {
-			return none, fmt.Errorf("hold namespace: %w", err)
+			return none, fmt.Errorf("keep namespace open: %w", err)
 		}
 		// With forwarding, unroutable packets get an ICMP error at once instead of vanishing.
 		if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0o644); err != nil {

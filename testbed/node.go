@@ -227,7 +227,7 @@ func (c *Cluster) WaitReady(ctx context.Context, node string) error {
 		case err != nil:
 			return false, err
 		case st.PID == 0:
-			return false, fmt.Errorf("its daemon has ended: %s", st.Exit)
+			return false, fmt.Errorf("its daemon has exited: %s", st.Exit)
 		case !st.Ready || c.cfg.CheckNode == nil:
 			return st.Ready, nil
 		}
@@ -237,7 +237,7 @@ func (c *Cluster) WaitReady(ctx context.Context, node string) error {
 		if cause := context.Cause(ctx); cause != nil {
 			err = fmt.Errorf("wait for %s: %w", node, cause)
 		}
-		return fmt.Errorf("%w; its last words, from %s:\n%s", err, c.daemonLog(node), tail(c.daemonLog(node), 20))
+		return fmt.Errorf("%w; the last lines of %s:\n%s", err, c.daemonLog(node), tail(c.daemonLog(node), 20))
 	}
 	if n.Member {
 		return nil

@@ -35,7 +35,7 @@ func (c *Cluster) CutOneWay(ctx context.Context, from, to []string) error {
 func (c *Cluster) cut(ctx context.Context, a, b []string, oneWay bool) error {
 	return c.locked(func(s *state) error {
 		if len(a) == 0 || len(b) == 0 {
-			return errors.New("cut: two sets of nodes are needed")
+			return errors.New("partition: two sets of nodes are needed")
 		}
 		for _, name := range slices.Concat(a, b) {
 			if _, err := s.node(name); err != nil {
@@ -45,7 +45,7 @@ func (c *Cluster) cut(ctx context.Context, a, b []string, oneWay bool) error {
 		for _, x := range a {
 			for _, y := range b {
 				if x == y {
-					return fmt.Errorf("cut: %s is on both sides", x)
+					return fmt.Errorf("partition: %s is on both sides", x)
 				}
 				s.addCut(x, y, oneWay)
 			}
@@ -63,7 +63,7 @@ func (c *Cluster) cut(ctx context.Context, a, b []string, oneWay bool) error {
 // Lose drops a random percentage of the frames to and from the nodes. Zero ends the loss.
 func (c *Cluster) Lose(_ context.Context, percent int, nodes ...string) error {
 	if percent < 0 || percent > 100 {
-		return fmt.Errorf("lose %d percent: 0 to 100 are possible", percent)
+		return fmt.Errorf("lose %d percent: want 0 to 100", percent)
 	}
 	return c.withNodes(nodes, func(s *state, ns []*nodeState) error {
 		if s.Loss == nil {
@@ -107,12 +107,12 @@ func (c *Cluster) Heal(ctx context.Context) error {
 func (c *Cluster) applyCuts(s *state) error {
 	ns, err := netns.GetFromPath(c.bridgeFile())
 	if err != nil {
-		return fmt.Errorf("apply cuts: %w", err)
+		return fmt.Errorf("apply partitions: %w", err)
 	}
 	defer func() { _ = ns.Close() }()
 	conn, err := nftables.New(nftables.WithNetNSFd(int(ns)))
 	if err != nil {
-		return fmt.Errorf("apply cuts: %w", err)
+		return fmt.Errorf("apply partitions: %w", err)
 	}
 	// Add the table first, so that the delete succeeds even if it did not exist.
 	table := conn.AddTable(&nftables.Table{Name: cutTable, Family: nftables.TableFamilyBridge})
@@ -135,7 +135,7 @@ func (c *Cluster) applyCuts(s *state) error {
 		}
 	}
 	if err := conn.Flush(); err != nil {
-		return fmt.Errorf("apply cuts: %w", err)
+		return fmt.Errorf("apply partitions: %w", err)
 	}
 	return nil
 }

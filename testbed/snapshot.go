@@ -22,7 +22,7 @@ func (c *Cluster) Snapshot(ctx context.Context, node string) (putBack func(conte
 	}
 	return func(ctx context.Context) error {
 		if err := c.whileOff(ctx, node, func() error { return restoreInPlace(store, kept) }); err != nil {
-			return fmt.Errorf("put %s back: %w", node, err)
+			return fmt.Errorf("roll back the disk of %s: %w", node, err)
 		}
 		return nil
 	}, nil
@@ -31,7 +31,7 @@ func (c *Cluster) Snapshot(ctx context.Context, node string) (putBack func(conte
 func (c *Cluster) whileOff(ctx context.Context, node string, do func() error) error {
 	return c.withNode(node, func(_ *state, n *nodeState) error {
 		if n.Init.alive() {
-			return errors.New("the node runs: crash it first")
+			return errors.New("the node is running: crash it first")
 		}
 		if err := ctx.Err(); err != nil {
 			return err

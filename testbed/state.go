@@ -107,7 +107,7 @@ func (s *state) valid() error {
 	}
 	for _, c := range s.Cuts {
 		if c.A >= c.B && !c.OneWay {
-			return fmt.Errorf("state file has the cut %s|%s out of order", c.A, c.B)
+			return fmt.Errorf("state file has the partition %s|%s out of order", c.A, c.B)
 		}
 	}
 	return nil

@@ -1,7 +1,6 @@
-// Command accept runs the scenarios by which a cluster of many nodes is
-// accepted, each on a cluster of its own that is taken down afterwards, and
-// prints what they measured. The exit status is 1 when a promise did not hold,
-// or when anything is left on the machine.
+// Command accept runs the acceptance scenarios and prints their measurements. Each scenario gets a
+// new cluster, which is removed afterwards. The exit status is 1 if a guarantee was violated, or if
+// anything is left on the machine.
 //
 //	accept [--nodes N] [--rounds N] [--for DURATION] [--cut DURATION] [--seed N] NAME...
 package main
@@ -71,8 +70,8 @@ func newRoot() *cobra.Command {
 	}
 	cmd := &cobra.Command{
 		Use:           "accept NAME...",
-		Short:         "Try the promises of a cluster of many nodes, and print what was measured",
-		Long:          "Try the promises of a cluster of many nodes, and print what was measured.\n\n" + strings.Join(names, "\n"),
+		Short:         "Test the guarantees of a multi-node cluster, and print the measurements",
+		Long:          "Test the guarantees of a multi-node cluster, and print the measurements.\n\n" + strings.Join(names, "\n"),
 		Args:          cobra.MinimumNArgs(1),
 		SilenceUsage:  true,
 		SilenceErrors: true,
@@ -89,21 +88,21 @@ func newRoot() *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&set.bin, "bin", set.bin, "directory of the binaries")
 	f.StringVar(&set.logs, "logs", set.logs, "directory for the daemons' logs when a scenario fails")
-	f.IntVar(&set.nodes, "nodes", set.nodes, "how many nodes (together, once-rounds: 3 unless set)")
-	f.IntVar(&set.rounds, "rounds", set.rounds, "how often what is timed is repeated; for together, how many pairs of helm upgrades (default 500); for once-rounds, the last round (default 200)")
-	f.IntVar(&set.objects, "objects", set.objects, "how many objects a new machine takes over")
+	f.IntVar(&set.nodes, "nodes", set.nodes, "number of nodes (together, once-rounds: 3 unless set)")
+	f.IntVar(&set.rounds, "rounds", set.rounds, "repetitions of each measurement; for together, pairs of helm upgrades (default 500); for once-rounds, the last round (default 200)")
+	f.IntVar(&set.objects, "objects", set.objects, "number of objects that a joining node copies")
 	f.DurationVar(&set.soak, "for", set.soak, "how long chaos and consistency last (MOOT_SOAK)")
-	f.BoolVar(&set.faults, "faults", true, "let leaders fail in consistency")
-	f.DurationVar(&set.hold, "cut", set.hold, "how long a cut lasts")
-	f.DurationVar(&set.wait, "patience", set.wait, "how long a condition is waited for")
-	f.Uint64Var(&set.seed, "seed", set.seed, "draws the faults (once-rounds: 1 unless set)")
-	f.StringSliceVar(&set.ways, "ways", set.ways, "what goes in the failover: a node that does not lead, or the leader in one of the ways")
+	f.BoolVar(&set.faults, "faults", true, "inject leader failures in consistency")
+	f.DurationVar(&set.hold, "cut", set.hold, "duration of a partition")
+	f.DurationVar(&set.wait, "patience", set.wait, "timeout for each condition")
+	f.Uint64Var(&set.seed, "seed", set.seed, "seed for the random faults (once-rounds: 1 unless set)")
+	f.StringSliceVar(&set.ways, "ways", set.ways, "what fails in failover: a follower node, or the leader in one of these ways")
 	f.StringVar(&set.from, "from", set.from, "directory of the older version for upgrade, below that of the binaries")
 	f.StringVar(&set.only, "only", "", "run only the parts of a once scenario whose title contains this")
 	f.IntVar(&set.first, "first", 1, "the first round of once-rounds")
 	f.StringVar(&set.progress, "progress", "", "file that lists the rounds of once-rounds that have passed; they are skipped")
-	f.BoolVar(&set.leakCheck, "leak-check", true, "look for what is left on this machine; turn it off to run several clusters side by side")
-	f.BoolVarP(&set.verbose, "verbose", "v", false, "tell what the testbed does")
+	f.BoolVar(&set.leakCheck, "leak-check", true, "check for leftovers on this machine; turn it off to run several clusters side by side")
+	f.BoolVarP(&set.verbose, "verbose", "v", false, "print what the testbed does")
 	return cmd
 }
 
@@ -126,35 +125,35 @@ func daemonFlags(name string) []string {
 func trials() []trial {
 	return []trial{
 		{"watch", "a change through one node is seen by a watch on another; equal digests", watchTrial, nil},
-		{"keep", "keys are rotated under writes; a backup goes into a living and into a new cluster", keepTrial, nil},
+		{"keep", "keys are rotated under writes; a backup is restored into a running and into a new cluster", keepTrial, nil},
 		{"roam", "clients moved between nodes hundreds of times under write load miss nothing", roamTrial, nil},
 		{"outage", "all nodes but one crash, the leader first; the last one serves; all come back", outageTrial, nil},
-		{"majority", "all nodes but one crash at once, and the last one runs what all ran", majorityTrial, []int{3, 5}},
-		{"asleep", "nodes that were paused for a minute move nothing when they wake up", asleepTrial, []int{3}},
-		{"cut", "the cluster is cut for a minute, with edits on both sides, and heals", cutTrial, nil},
-		{"join", "a new machine takes over many objects, and serves them", joinTrial, []int{2}},
+		{"majority", "all nodes but one crash at once, and the last one runs all workloads", majorityTrial, []int{3, 5}},
+		{"asleep", "no pod moves when nodes resume after a minute's pause", asleepTrial, []int{3}},
+		{"cut", "the cluster is partitioned for a minute, with edits on both sides, and heals", cutTrial, nil},
+		{"join", "a joining node copies many objects, and serves them", joinTrial, []int{2}},
 		{"chaos", "kills and crashes at random moments under write load lose no acknowledged write", chaosTrial, nil},
 		{"failover", "how long until a dead node's pods run elsewhere, and until the next leader acts", failoverTrial, nil},
-		{"blink", "a pause of a second and restarts of the daemon move nothing", blinkTrial, nil},
+		{"blink", "no pod moves after a pause of a second or a daemon restart", blinkTrial, nil},
 		{"offline", "a node that boots with no network, all others down, runs its pods and serves", offlineTrial, nil},
-		{"putback", "a disk is led back to a snapshot, and its node writes alone: nothing is missing", putBackTrial, nil},
+		{"putback", "a disk is rolled back to a snapshot, and its node writes alone: no write is lost", putBackTrial, nil},
 		{"services", "Services of every kind answer from everywhere, evenly, by their policies", servicesTrial, []int{3}},
-		{"pool", "Services have an address of a pool, which moves within 2 s when its node dies", poolTrial, []int{3}},
+		{"pool", "Services get an address from a pool, which moves within 2 s when its node dies", poolTrial, []int{3}},
 		{"pool-nft", "the same, served by kube-proxy", poolTrial, []int{3}},
-		{"cloud", "a cloud controller manager completes the nodes, and deletes those whose machine is gone", cloudTrial, []int{3}},
-		{"machines", "a provider's machine joins for a pod without a place, and goes when it is idle", machinesTrial, []int{4}},
-		{"runtime", "nodes change to a containerd beside the daemon, of two versions; pods work there, and outlive restarts", runtimeTrial, []int{3}},
+		{"cloud", "a cloud controller manager initializes the nodes, and deletes those whose machine is gone", cloudTrial, []int{3}},
+		{"machines", "a provider's machine joins for an unschedulable pod, and is removed when idle", machinesTrial, []int{4}},
+		{"runtime", "nodes switch to an external containerd, in two versions; pods work there, and survive restarts", runtimeTrial, []int{3}},
 		{"images", "nodes get images from each other: imported, private, and while the registry is down", imagesTrial, []int{3}},
 		{"drop", "clients that connect every 10 ms notice no restart, and a dead node for a second", dropTrial, []int{3}},
-		{"names", "names of every kind resolve on every node; the dead are left out within seconds", namesTrial, []int{3}},
-		{"traces", "no eBPF program, map or link is left of a cluster that is gone", tracesTrial, []int{3}},
-		{"addresses", "nodes get other addresses, running and switched off, and are one cluster again", addressesTrial, []int{3}},
-		{"hosts", "with usual firewalls: reload, another address, reset; the machine is as it was", hostsTrial, []int{1}},
-		{"removed", "new namespaces let in no privileged pods; a member that is removed while it lives is locked out with all that it has", removedTrial, []int{3}},
+		{"names", "names of every kind resolve on every node; dead nodes' pods leave the answers within seconds", namesTrial, []int{3}},
+		{"traces", "no eBPF program, map or link remains after a cluster is removed", tracesTrial, []int{3}},
+		{"addresses", "nodes change their addresses, while running and while off, and form one cluster again", addressesTrial, []int{3}},
+		{"hosts", "with common firewalls: reload, address change, reset; the machine ends up unchanged", hostsTrial, []int{1}},
+		{"removed", "new namespaces reject privileged pods; a running member that is removed loses all access", removedTrial, []int{3}},
 		{"rotate", "all keys are replaced under load, then under faults; no old one works afterwards", rotateTrial, []int{3}},
 		{"stranger", "port scan, garbage, replayed packets, no token: nothing leaks, nothing crashes", strangerTrial, nil},
-		{"consistency", "clients on all nodes are answered as by one etcd, while leaders fail", consistencyTrial, nil},
-		{"together", "clients that act at the same moment through different nodes are answered as by one etcd", togetherTrial, nil},
+		{"consistency", "clients on all nodes see the consistency of a single etcd, while leaders fail", consistencyTrial, nil},
+		{"together", "concurrent clients on different nodes see the consistency of a single etcd", togetherTrial, nil},
 		{"once", "StatefulSets and Jobs move in a partition and after a killed daemon, and never run twice", onceTrial, []int{3}},
 		{"once-etcd", "an etcd StatefulSet loses nodes, and its pods run elsewhere within 20 s; local volumes", onceEtcdTrial, []int{3}},
 		{"once-two", "two nodes with a witness, and with each other tie-breaker", onceTwoTrial, []int{2}},
@@ -217,7 +216,7 @@ func (set settings) try(ctx context.Context, t trial) error {
 	if set.leakCheck {
 		left = ", and nothing is left on this machine"
 	}
-	_, _ = fmt.Fprintf(os.Stdout, "== %s: held, in %.0f s%s\n", t.name, time.Since(began).Seconds(), left)
+	_, _ = fmt.Fprintf(os.Stdout, "== %s: passed in %.0f s%s\n", t.name, time.Since(began).Seconds(), left)
 	return nil
 }
 

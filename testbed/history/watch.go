@@ -8,7 +8,7 @@ import (
 // Rules that CheckWatches checks.
 const (
 	VersionBack    = "resourceVersion went back"
-	ChangeRepeated = "change told again"
+	ChangeRepeated = "change delivered again"
 	ChangeMissed   = "change missed"
 	ChangeUnknown  = "change that nobody made"
 	OtherVersion   = "another resourceVersion than the writer's"
@@ -28,9 +28,9 @@ type Event struct {
 
 func (e Event) String() string {
 	if e.Deleted {
-		return fmt.Sprintf("%s told the delete of %q, version %d", e.Node, e.Value, e.Version)
+		return fmt.Sprintf("%s delivered the delete of %q, version %d", e.Node, e.Value, e.Version)
 	}
-	return fmt.Sprintf("%s told %q, version %d", e.Node, e.Value, e.Version)
+	return fmt.Sprintf("%s delivered %q, version %d", e.Node, e.Value, e.Version)
 }
 
 // Watch is what one client saw: one list of all objects, followed by watches on successive nodes.
@@ -95,7 +95,7 @@ func (w Watch) check(writes map[change]Call) (out []Violation) {
 		case seen[this]:
 			violated(ChangeRepeated, e, "")
 		case write.Outcome == OK && !e.Deleted && write.Version != e.Version:
-			violated(OtherVersion, e, fmt.Sprintf("; the writer was told %d", write.Version))
+			violated(OtherVersion, e, fmt.Sprintf("; the writer got %d", write.Version))
 		}
 		seen[this] = true
 	}
@@ -110,7 +110,7 @@ func (w Watch) missed(calls []Call) (out []Violation) {
 	}
 	for _, c := range calls {
 		if c.Op != Get && c.Outcome == OK && c.Start > w.Listed && !seen[change{c.Value, c.Op == Delete}] {
-			out = append(out, Violation{Rule: ChangeMissed, Key: c.Key, Text: fmt.Sprintf("watch of client %d: never told %s", w.Client, c)})
+			out = append(out, Violation{Rule: ChangeMissed, Key: c.Key, Text: fmt.Sprintf("watch of client %d: never received %s", w.Client, c)})
 		}
 	}
 	return out

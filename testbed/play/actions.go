@@ -49,19 +49,19 @@ var actions = map[string]action{
 	"crash":   {"power off nodes at the same moment", nodesObject, true, dashboard.Fault, "NODES loses|lose power", onNodes((*testbed.Cluster).Crash)},
 	"kill":    {"kill the daemons of nodes; their pods keep running", nodesObject, true, dashboard.Fault, "the daemon|daemons of NODES is|are killed", onNodes((*testbed.Cluster).Kill)},
 	"stop":    {"stop the daemons of nodes, as a service manager does", nodesObject, true, dashboard.Fault, "the daemon|daemons of NODES is|are stopped", onNodes((*testbed.Cluster).Stop)},
-	"pause":   {"freeze nodes", nodesObject, true, dashboard.Fault, "NODES stands|stand still", onNodes((*testbed.Cluster).Pause)},
+	"pause":   {"freeze nodes", nodesObject, true, dashboard.Fault, "NODES is|are paused", onNodes((*testbed.Cluster).Pause)},
 	"wipe":    {"power off nodes and erase their disks", nodesObject, true, dashboard.Fault, "NODES loses|lose power and disk|disks", wipe},
 	"start":   {"start nodes after crash, kill, stop or wipe", nodesObject, true, dashboard.Repair, "NODES starts|start again", start},
 	"upgrade": {"upgrade nodes to the version under test, one by one", nodesObject, true, dashboard.Fault, "NODES is|are upgraded", upgrade},
-	"resume":  {"resume paused nodes", nodesObject, true, dashboard.Repair, "NODES goes|go on", onNodes((*testbed.Cluster).Resume)},
+	"resume":  {"resume paused nodes", nodesObject, true, dashboard.Repair, "NODES resumes|resume", onNodes((*testbed.Cluster).Resume)},
 	"cut":     {"partition nodes from all others", nodesObject, true, dashboard.Fault, "the network separates NODES from all others", cut},
-	"deafen":  {"A > B: drop all packets from A to B", twoObject, false, dashboard.Fault, "the network drops what goes this way: OBJECT", deafen},
+	"deafen":  {"A > B: drop all packets from A to B", twoObject, false, dashboard.Fault, "the network drops packets in one direction: OBJECT", deafen},
 	"lose":    {"drop 20% of the packets of nodes", nodesObject, true, dashboard.Fault, "NODES loses|lose one in five packets", lose},
 	"delay":   {"delay packets to and from nodes, with 20% jitter", nodesObject, true, dashboard.Fault, "packets to and from NODES take DELAY longer", delay},
-	"heal":    {"end all partitions, packet loss and delays", "", false, dashboard.Repair, "the network is whole again", heal},
+	"heal":    {"end all partitions, packet loss and delays", "", false, dashboard.Repair, "the network is healed", heal},
 	"fill":    {"fill the disks of nodes, leaving 4 MB free", nodesObject, true, dashboard.Fault, "the disk|disks of NODES is|are full", onNodes((*testbed.Cluster).Fill)},
 	"slow":    {"limit the disks of nodes to a few writes per second", nodesObject, true, dashboard.Fault, "the disk|disks of NODES takes|take WRITES writes a second", slow},
-	"repair":  {"undo fill and slow on all disks", "", false, dashboard.Repair, "all disks have room and speed again", repair},
+	"repair":  {"undo fill and slow on all disks", "", false, dashboard.Repair, "all disks are repaired", repair},
 }
 
 // check rejects an invalid argument for the action.
@@ -69,23 +69,23 @@ func (a action) check(object string) error {
 	switch a.object {
 	case "":
 		if object != "" {
-			return errors.New("it needs nothing")
+			return errors.New("it takes no argument")
 		}
 	case nodesObject:
 		return checkNodes(object)
 	case twoObject:
 		from, to, ok := strings.Cut(object, ">")
 		if !ok {
-			return fmt.Errorf("%q are not two sets of nodes with > between", object)
+			return fmt.Errorf("%q: want two sets of nodes, separated by >", object)
 		}
 		return errors.Join(checkNodes(from), checkNodes(to))
 	case numberObject:
 		if n, err := strconv.Atoi(object); err != nil || n < 1 || n > maxPods {
-			return fmt.Errorf("%q: 1 to %d pods are possible", object, maxPods)
+			return fmt.Errorf("%q: want 1 to %d pods", object, maxPods)
 		}
 	case timeObject:
 		if d, err := time.ParseDuration(object); err != nil || d < 0 {
-			return fmt.Errorf("%q is no time, such as 5s or 2m", object)
+			return fmt.Errorf("%q is not a duration, such as 5s or 2m", object)
 		}
 	}
 	return nil
@@ -112,7 +112,7 @@ func runCommand(ctx context.Context, p *player, s step, nodes []string) error {
 			return err
 		}
 		if !strings.Contains(out, s.says) {
-			return fmt.Errorf("on %s it does not say %q but %q", node, s.says, out)
+			return fmt.Errorf("the output on %s does not contain %q: %q", node, s.says, out)
 		}
 	}
 	return nil

@@ -29,7 +29,7 @@ type look struct {
 const settled = 2 * time.Second // time without a failed request that counts as recovered
 
 var conditions = map[string]condition{
-	"one leader":   {about: "every node follows a reachable leader; each side of a partition has one", text: "a leader is there", holds: seen(led)},
+	"one leader":   {about: "every node follows a reachable leader; each side of a partition has one", text: "a leader is elected", holds: seen(led)},
 	"same content": {about: "all nodes form one cluster and have the same content", text: "all nodes are one cluster with the same content", holds: seen(united)},
 	"answers":      {about: "requests to the web service no longer fail", text: "all requests are answered", holds: answered, lasts: unfailing},
 	"same pods": {about: "the pods from before the faults still run on the same nodes", text: "the same pods run", holds: func(l look) (time.Time, bool) {

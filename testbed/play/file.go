@@ -46,7 +46,7 @@ type size int64
 func (s *size) UnmarshalYAML(n *yaml.Node) error {
 	q, err := resource.ParseQuantity(n.Value)
 	if err != nil || q.Value() < testbed.MinDisk || q.Value() > testbed.MaxDisk {
-		return fmt.Errorf("line %d: %q is no size of a disk: 512Mi to 100Gi are possible", n.Line, n.Value)
+		return fmt.Errorf("line %d: invalid disk size %q: want 512Mi to 100Gi", n.Line, n.Value)
 	}
 	*s = size(q.Value())
 	return nil
@@ -118,20 +118,20 @@ func parseScript(data []byte) (*script, error) {
 		return nil, errors.New("it has no steps")
 	}
 	if len(s.Steps) > maxSteps {
-		return nil, fmt.Errorf("it has %d steps: %d are possible", len(s.Steps), maxSteps)
+		return nil, fmt.Errorf("it has %d steps: the limit is %d", len(s.Steps), maxSteps)
 	}
 	if s.Nodes < 0 || s.Nodes > maxNodes {
-		return nil, fmt.Errorf("nodes: %d: 1 to %d are possible", s.Nodes, maxNodes)
+		return nil, fmt.Errorf("nodes: %d: want 1 to %d", s.Nodes, maxNodes)
 	}
 	if s.Version != "" && !commit.MatchString(s.Version) {
-		return nil, fmt.Errorf("version: %q is no commit, such as 2219adc", s.Version)
+		return nil, fmt.Errorf("version: %q is not a commit, such as 2219adc", s.Version)
 	}
 	for _, step := range s.Steps {
 		if s.Version == "" && step.action == "upgrade" {
 			return nil, fmt.Errorf("line %d: upgrade needs an older version: add version: COMMIT above the steps", step.line)
 		}
 		if s.Disk == 0 && slices.Contains(onDisks, step.action) {
-			return nil, fmt.Errorf("line %d: %s needs disks of the nodes' own: add disk: 2Gi above the steps", step.line, step.action)
+			return nil, fmt.Errorf("line %d: %s needs separate disks: add disk: 2Gi above the steps", step.line, step.action)
 		}
 	}
 	return &s, nil
@@ -179,7 +179,7 @@ func (s *step) UnmarshalYAML(n *yaml.Node) error {
 	for i := 0; i < len(n.Content); i += 2 {
 		key := n.Content[i]
 		if seen[key.Value] {
-			return fmt.Errorf("line %d: %s is there twice", key.Line, key.Value)
+			return fmt.Errorf("line %d: %s appears twice", key.Line, key.Value)
 		}
 		seen[key.Value] = true
 		if err := s.set(key, n.Content[i+1]); err != nil {
@@ -197,7 +197,7 @@ func (s *step) check() error {
 	a, ok := actions[s.action]
 	switch {
 	case !ok:
-		return fmt.Errorf("the step has no action; there are %s", keysOf(actions))
+		return fmt.Errorf("the step has no action; the actions are %s", keysOf(actions))
 	case a.object != "" && s.object == "":
 		return fmt.Errorf("%s needs %s", s.action, a.object)
 	case s.action != "run" && s.on+s.says != "":
@@ -209,7 +209,7 @@ func (s *step) check() error {
 	case s.action == "wait" && len(s.then)+len(s.stays) > 0:
 		return errors.New("wait does nothing: put then and stays into the step before")
 	case s.action == "deploy" && slices.ContainsFunc(slices.Concat(s.then, s.stays), func(p promise) bool { return p.lasts != nil }):
-		return errors.New("clients ask after deploy: put answers into a later step")
+		return errors.New("clients start with deploy: put answers into a later step")
 	}
 	if s.on != "" {
 		if err := checkNodes(s.on); err != nil {
@@ -239,11 +239,11 @@ func (s *step) set(key, value *yaml.Node) error {
 		s.text = value.Value
 	case "by":
 		if s.by, err = time.ParseDuration(value.Value); err != nil || s.by < time.Millisecond || s.by > testbed.MaxDelay {
-			return fmt.Errorf("line %d: by %q: 1ms to %s are possible", value.Line, value.Value, testbed.MaxDelay)
+			return fmt.Errorf("line %d: by %q: want 1ms to %s", value.Line, value.Value, testbed.MaxDelay)
 		}
 	case "writes":
 		if s.writes, err = strconv.Atoi(value.Value); err != nil || s.writes < 1 {
-			return fmt.Errorf("line %d: %q writes a second: 1 or more are possible", value.Line, value.Value)
+			return fmt.Errorf("line %d: %q writes a second: want 1 or more", value.Line, value.Value)
 		}
 	case "optional":
 		err = value.Decode(&s.optional)
@@ -253,7 +253,7 @@ func (s *step) set(key, value *yaml.Node) error {
 		s.stays, err = promises(value)
 	default:
 		if _, ok := actions[key.Value]; !ok {
-			return fmt.Errorf("line %d: %q is no action; there are %s", key.Line, key.Value, keysOf(actions))
+			return fmt.Errorf("line %d: unknown action %q; the actions are %s", key.Line, key.Value, keysOf(actions))
 		}
 		if s.action != "" {
 			return fmt.Errorf("line %d: %s and %s are two steps", key.Line, s.action, key.Value)
@@ -319,7 +319,7 @@ func newPromise(what, within *yaml.Node) (promise, error) {
 	if within != nil && within.Value != "" {
 		var err error
 		if p.time, err = time.ParseDuration(within.Value); err != nil || p.time <= 0 {
-			return p, fmt.Errorf("line %d: %q is no time, such as 30s or 2m", within.Line, within.Value)
+			return p, fmt.Errorf("line %d: %q is not a duration, such as 30s or 2m", within.Line, within.Value)
 		}
 	}
 	if m := podCount.FindStringSubmatch(p.text); m != nil {
@@ -332,7 +332,7 @@ func newPromise(what, within *yaml.Node) (promise, error) {
 	}
 	c, ok := conditions[p.text]
 	if !ok {
-		return p, fmt.Errorf("line %d: %q is no condition; there are: N pods, %s", what.Line, p.text, keysOf(conditions))
+		return p, fmt.Errorf("line %d: unknown condition %q; the conditions are: N pods, %s", what.Line, p.text, keysOf(conditions))
 	}
 	p.condition = c
 	return p, nil

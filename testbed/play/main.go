@@ -188,14 +188,14 @@ func (set settings) runAll(ctx context.Context, names []string) error {
 		return nil
 	}
 	if set.page != "" && len(names) > 1 {
-		return errors.New("--page: one file has the story of one scenario")
+		return errors.New("--page works with one scenario only")
 	}
 	var failed []error
 	for i, s := range scripts {
 		began := time.Now()
 		err := s.possible(set.bin)
 		if err != nil && set.all {
-			_, _ = fmt.Fprintf(os.Stdout, "\n%s is left out: %v\n", names[i], err)
+			_, _ = fmt.Fprintf(os.Stdout, "\n%s is skipped: %v\n", names[i], err)
 			continue
 		}
 		if err == nil {
@@ -209,7 +209,7 @@ func (set settings) runAll(ctx context.Context, names []string) error {
 			failed = append(failed, err)
 			_, _ = fmt.Fprintln(os.Stdout, "\nFAILED:", err)
 		default:
-			_, _ = fmt.Fprintf(os.Stdout, "\n%s: held, in %s\n", names[i], time.Since(began).Round(time.Second))
+			_, _ = fmt.Fprintf(os.Stdout, "\n%s: passed in %s\n", names[i], time.Since(began).Round(time.Second))
 		}
 	}
 	if len(failed) > 0 && len(names) > 1 {
@@ -221,7 +221,7 @@ func (set settings) runAll(ctx context.Context, names []string) error {
 func (set settings) run(ctx context.Context, name string, script *script) error {
 	nodes := cmp.Or(set.nodes, script.Nodes, fitting())
 	if nodes < 1 || nodes > maxNodes {
-		return fmt.Errorf("--nodes %d: 1 to %d are possible", nodes, maxNodes)
+		return fmt.Errorf("--nodes %d: want 1 to %d", nodes, maxNodes)
 	}
 	bin, err := filepath.Abs(set.bin)
 	if err != nil {
@@ -257,7 +257,7 @@ func (set settings) run(ctx context.Context, name string, script *script) error 
 		if fileErr := dashboard.WriteFile(set.page, story.end()); fileErr != nil {
 			err = errors.Join(err, fileErr)
 		} else {
-			_, _ = fmt.Fprintf(os.Stdout, "The whole story: %s\n", set.page)
+			_, _ = fmt.Fprintf(os.Stdout, "Full report: %s\n", set.page)
 		}
 	}
 	err = errors.Join(err, server.Close())
@@ -310,7 +310,7 @@ func perform(ctx context.Context, b *scenario.Bed, story *story, steps []step) e
 func listen(addr string) (net.Listener, error) {
 	host, _, err := net.SplitHostPort(addr)
 	if ip := net.ParseIP(host); err != nil || host != "localhost" && (ip == nil || !ip.IsLoopback()) {
-		return nil, fmt.Errorf("--listen %q: it takes an address of this machine from within, such as 127.0.0.1:8080", addr)
+		return nil, fmt.Errorf("--listen %q: want a loopback address, such as 127.0.0.1:8080", addr)
 	}
 	l, err := net.Listen("tcp", addr)
 	if err != nil {

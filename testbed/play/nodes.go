@@ -62,7 +62,7 @@ func checkNodes(text string) error {
 	}
 	names := namesIn(text)
 	if len(names) == 0 || slices.ContainsFunc(names, func(n string) bool { return !nodeName.MatchString(n) }) {
-		return fmt.Errorf("%q are no nodes: there are n1, n2 and so on, and the words %s", text, keysOf(sets))
+		return fmt.Errorf("invalid nodes %q: want n1, n2 and so on, or one of %s", text, keysOf(sets))
 	}
 	return nil
 }

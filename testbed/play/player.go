@@ -63,7 +63,7 @@ func (p *player) step(ctx context.Context, s step) error {
 		if s.optional {
 			return nil
 		}
-		return errors.New("there is no such node now; with optional: true the step is left out then")
+		return errors.New("no node matches now; optional: true skips the step in this case")
 	}
 	e := p.story.add(a.kind, nodes, "%s", p.tell(a, s, nodes))
 	if err := a.do(ctx, p, s, nodes); err != nil {
@@ -169,7 +169,7 @@ func (p *player) holds(ctx context.Context, e *event, c promise) error {
 			return fmt.Errorf("%q ceased to be true after %s", c.text, l.at.Sub(began).Round(time.Millisecond))
 		}
 	}
-	e.recovered("%s, and %s later as well", c.told(false), c.time)
+	e.recovered("%s, and still %s later", c.told(false), c.time)
 	return nil
 }
 

@@ -50,7 +50,7 @@ nodes depend on which node is the leader. This needs root.`,
 
 func (set soak) run(ctx context.Context) (err error) {
 	if set.hours <= 0 || set.nodes < 2 || set.nodes > maxNodes {
-		return fmt.Errorf("a soak takes more than 0 hours and 2 to %d nodes", maxNodes)
+		return fmt.Errorf("a soak needs more than 0 hours and 2 to %d nodes", maxNodes)
 	}
 	bin, err := filepath.Abs(set.bin)
 	if err != nil {
@@ -83,7 +83,7 @@ func (set soak) run(ctx context.Context) (err error) {
 		}
 		if failed := b.Archive(ctx, set.archive); failed != nil {
 			kept = true
-			return errors.Join(err, fmt.Errorf("archive what the failure left: %w; the logs and calls are in %s", failed, calls))
+			return errors.Join(err, fmt.Errorf("archive the failed run: %w; the logs and calls are in %s", failed, calls))
 		}
 		return fmt.Errorf("%w\nthe logs, stores and calls are in %s", err, set.archive)
 	})
@@ -93,7 +93,7 @@ func (set soak) run(ctx context.Context) (err error) {
 func creatable(file string) error {
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%s is there from before: move it away, or name another with --archive", file)
+		return fmt.Errorf("%s already exists: move it away, or choose another file with --archive", file)
 	}
 	if err != nil {
 		return fmt.Errorf("--archive: %w", err)

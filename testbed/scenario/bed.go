@@ -49,7 +49,7 @@ func (b *Bed) up(ctx context.Context) error {
 	if b.opts.Rival != nil {
 		return nil
 	}
-	b.Printf("%d nodes were one cluster %s after the first was switched on", len(b.Nodes), seconds(time.Since(began)))
+	b.Printf("%d nodes formed one cluster %s after the first was started", len(b.Nodes), seconds(time.Since(began)))
 	return b.LoadWebImage(ctx)
 }
 
@@ -197,7 +197,7 @@ func (b *Bed) wholeAgain(ctx context.Context) error {
 // nodesOpen waits until all nodes accept pods. The leader closes unreachable nodes to new pods, and
 // reopens them shortly after they return.
 func (b *Bed) nodesOpen(ctx context.Context, via string) error {
-	return b.eventually(ctx, "all nodes open to pods", func(ctx context.Context) error {
+	return b.eventually(ctx, "all nodes to accept pods", func(ctx context.Context) error {
 		out, err := b.Kubectl(ctx, via, "get", "nodes", "-o", `jsonpath={range .items[*]}{.spec.taints[*].key}{end}`)
 		if err == nil && out != "" {
 			err = fmt.Errorf("taints %s", out)
@@ -217,7 +217,7 @@ func (b *Bed) SameDigest(ctx context.Context, nodes []string) (string, error) {
 				return err
 			}
 			if m.Digest == "" {
-				return fmt.Errorf("%s tells no digest", node)
+				return fmt.Errorf("%s reports no digest", node)
 			}
 			seen[m.Digest] = append(seen[m.Digest], node)
 			digest = m.Digest
@@ -250,10 +250,10 @@ func (b *Bed) OneLeader(ctx context.Context, nodes []string) (string, error) {
 				return err
 			}
 			if !slices.Contains(nodes, l) {
-				return fmt.Errorf("%s names %s, which is not with it", node, l)
+				return fmt.Errorf("%s follows %s, which is not on its side", node, l)
 			}
 			if leader != "" && l != leader {
-				return fmt.Errorf("%s names %s, others %s", node, l, leader)
+				return fmt.Errorf("%s follows %s, others follow %s", node, l, leader)
 			}
 			leader = l
 		}

@@ -82,7 +82,7 @@ func (b *Bed) Cloud(ctx context.Context) (err error) {
 		{"the manager starts", c.install},
 		{"a LoadBalancer Service", c.balance},
 		{"a node is tainted again", c.again},
-		{"the node of the manager that leads is switched off, then deleted", c.loseHolder},
+		{"the node of the leading manager is switched off, then deleted", c.loseHolder},
 		{"the manager runs on Moot's leader alone, which is then lost likewise", c.loseLeader},
 		{"the Service is deleted", c.unbalance},
 	})
@@ -133,7 +133,7 @@ func (c *clouded) wait(ctx context.Context) (string, error) {
 	if _, err := c.Kubectl(ctx, c.via, "-n", c.name, "expose", "deployment", "web", "--name=front", "--type=LoadBalancer", "--port=80", "--target-port=8080"); err != nil {
 		return "", err
 	}
-	err = c.eventually(ctx, "pods that no node takes", func(ctx context.Context) error {
+	err = c.eventually(ctx, "unschedulable pods", func(ctx context.Context) error {
 		pods, err := c.pods(ctx, c.via, "web")
 		if err != nil {
 			return err
@@ -151,7 +151,7 @@ func (c *clouded) wait(ctx context.Context) (string, error) {
 		}
 		return nil
 	})
-	return "they serve names, and take no pods", err
+	return "they serve DNS, and accept no pods", err
 }
 
 // install applies the manifest as it is in the docs.
@@ -238,13 +238,13 @@ func (c *clouded) balance(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("it has %s, and the cloud leads to all nodes and their pods", c.front), c.knows(ctx, c.Nodes)
+	return fmt.Sprintf("it has %s, and the cloud routes to all nodes and their pods", c.front), c.knows(ctx, c.Nodes)
 }
 
 // knows waits until the cloud's load balancer for the Service and its pod routes point to exactly
 // these nodes.
 func (c *clouded) knows(ctx context.Context, nodes []string) error {
-	return c.eventually(ctx, "the cloud leads to "+strings.Join(nodes, ", "), func(ctx context.Context) error {
+	return c.eventually(ctx, "the cloud routes to "+strings.Join(nodes, ", "), func(ctx context.Context) error {
 		api, err := c.Client(c.via)
 		if err != nil {
 			return err
@@ -309,7 +309,7 @@ func (c *clouded) again(ctx context.Context) (string, error) {
 	if _, err := c.Kubectl(ctx, c.via, "taint", "node", name, taintUninitialized+"=true:NoSchedule"); err != nil {
 		return "", err
 	}
-	return "it is told its new zone", c.completed(ctx, name, m.Zone)
+	return "it gets its new zone", c.completed(ctx, name, m.Zone)
 }
 
 // loseHolder removes the node of the manager that holds the Lease.
@@ -425,7 +425,7 @@ func (c *clouded) lose(ctx context.Context, victim string) (string, error) {
 	if _, err := c.on(ctx, c.via, nil, "moot", "remove", victim); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("%s was known to be off after %s; its Node went %s after its machine, and moot remove took it out of the members", victim, seconds(off), seconds(gone)), nil
+	return fmt.Sprintf("%s was known to be off after %s; its Node was deleted %s after its machine, and moot remove removed the member", victim, seconds(off), seconds(gone)), nil
 }
 
 func (c *clouded) unbalance(ctx context.Context) (string, error) {

@@ -70,7 +70,7 @@ func (s *space) told(ctx context.Context, via, name string) error {
 	if err != nil {
 		return err
 	}
-	return s.eventually(ctx, "an Event that tells of the conflict of "+name, func(ctx context.Context) error {
+	return s.eventually(ctx, "an Event about the conflict of "+name, func(ctx context.Context) error {
 		all, err := c.CoreV1().Events(s.name).List(ctx, metav1.ListOptions{FieldSelector: "involvedObject.name=" + name})
 		if err != nil {
 			return err

@@ -62,7 +62,7 @@ func (b *Bed) faultsOf(node string, state *power) []nodeFault {
 		{"paused", func(ctx context.Context) error { return b.Pause(ctx, node) }, func(ctx context.Context) error { return b.Resume(ctx, node) }},
 	}
 	if others := b.Others(node); len(others) > 1 {
-		faults = append(faults, nodeFault{"cut off from " + others[0], func(ctx context.Context) error {
+		faults = append(faults, nodeFault{"partitioned from " + others[0], func(ctx context.Context) error {
 			return b.Cut(ctx, []string{node}, others[:1])
 		}, b.Heal})
 	}

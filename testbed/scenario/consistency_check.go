@@ -91,7 +91,7 @@ func (o *observers) checkKind(kind string, last map[string]int) (int, error) {
 	}
 	o.Printf("  %-8s %s", kind, tally(calls))
 	if len(undecided) > 0 {
-		o.Printf("    %d undecided, for the check took too long: %s", len(undecided), strings.Join(undecided, " "))
+		o.Printf("    %d undecided, because the check took too long: %s", len(undecided), strings.Join(undecided, " "))
 	}
 	return len(violations) + len(undecided), o.report(violations)
 }
@@ -177,7 +177,7 @@ func (o *observers) checkWatches() (int, error) {
 	}
 	writes := o.record.of(counterKind, movingKind, nameKind, lastObject)
 	violations = history.CheckWatches(watches, writes)
-	o.Printf("  %-8s %d clients were told %d events, and had to list again %d times", "watch", len(o.followers), events, refused)
+	o.Printf("  %-8s %d clients received %d events, and had to list again %d times", "watch", len(o.followers), events, refused)
 	if refused > 0 && !o.power.everDown() {
 		violations = append(violations, history.Violation{Rule: listedAgain, Key: "configmaps", Text: fmt.Sprintf("%d times", refused)})
 	}

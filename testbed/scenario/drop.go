@@ -80,7 +80,7 @@ func (w *watched) report(ctx context.Context, path string) ([]caller.Report, err
 	}
 	resp, err := w.http.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("hear of the client %s: %w", w.names[0], err)
+		return nil, fmt.Errorf("read the report of client %s: %w", w.names[0], err)
 	}
 	var out []caller.Report
 	err = json.NewDecoder(resp.Body).Decode(&out)
@@ -194,7 +194,7 @@ func (d *drop) startClients(ctx context.Context, cluster, nodePort string) error
 		watched
 	}{
 		{"asker", inPod, append(ask, ":"+inPod, cluster, nodePort), watched{names: []string{"pod, ClusterIP", "pod, NodePort"}}},
-		{"holder", keptInPod, append(hold, ":"+keptInPod, cluster), watched{names: []string{"pod, ClusterIP, kept"}, kept: true}},
+		{"holder", keptInPod, append(hold, ":"+keptInPod, cluster), watched{names: []string{"pod, ClusterIP, persistent"}, kept: true}},
 	} {
 		ip, err := d.clientPod(ctx, p.name, p.port, p.args)
 		if err != nil {
@@ -211,9 +211,9 @@ func (d *drop) startClients(ctx context.Context, cluster, nodePort string) error
 		watched
 	}{
 		{local("7003"), append(ask, local("7003"), cluster, nodePort), d.onClient, fromNode, watched{names: []string{"node, ClusterIP", "node, NodePort"}}},
-		{local("7004"), append(hold, local("7004"), cluster), d.onClient, fromNode, watched{names: []string{"node, ClusterIP, kept"}, kept: true}},
+		{local("7004"), append(hold, local("7004"), cluster), d.onClient, fromNode, watched{names: []string{"node, ClusterIP, persistent"}, kept: true}},
 		{local("7003"), append(ask, local("7003"), nodePort), m.Exec, m.Dial, watched{names: []string{"outside, NodePort"}}},
-		{local("7004"), append(hold, local("7004"), nodePort), m.Exec, m.Dial, watched{names: []string{"outside, NodePort, kept"}, kept: true}},
+		{local("7004"), append(hold, local("7004"), nodePort), m.Exec, m.Dial, watched{names: []string{"outside, NodePort, persistent"}, kept: true}},
 	} {
 		d.running.Go(func() {
 			// If it exits early, the next request for its report fails.
@@ -268,7 +268,7 @@ func (d *drop) clientPod(ctx context.Context, name, port string, args []string) 
 
 // calm waits until no client has seen an error for a while.
 func (d *drop) calm(ctx context.Context) error {
-	return d.eventually(ctx, "clients without trouble", func(ctx context.Context) error {
+	return d.eventually(ctx, "clients without errors", func(ctx context.Context) error {
 		for _, w := range d.asked {
 			reports, err := w.report(ctx, "/peek")
 			if err != nil {
@@ -276,7 +276,7 @@ func (d *drop) calm(ctx context.Context) error {
 			}
 			for i, r := range reports {
 				if r.Calm < quiet || r.Tries == 0 {
-					return fmt.Errorf("%s: calm for %s, %d of %d failed: %v", w.names[i], seconds(r.Calm), r.Failures, r.Tries, r.Errors)
+					return fmt.Errorf("%s: no error for %s, %d of %d failed: %v", w.names[i], seconds(r.Calm), r.Failures, r.Tries, r.Errors)
 				}
 			}
 		}

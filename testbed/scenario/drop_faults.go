@@ -51,7 +51,7 @@ func (d *drop) faults() []fault {
 	}
 	return []fault{
 		{"nothing, for comparison", nothing, func(context.Context) error { return nil }, whole},
-		{"a backend deleted in good order", keptEnd, d.deleteBackend, whole},
+		{"a backend deleted gracefully", keptEnd, d.deleteBackend, whole},
 		{"SIGTERM and start of the daemon of the clients' node", nothing, restart(d.client, d.Stop), whole},
 		{"SIGTERM and start of the daemon of a backend's node", nothing, restart(d.victim, d.Stop), whole},
 		{"SIGTERM and start of the leader's daemon", nothing, restart(d.leader, d.Stop), whole},
@@ -59,8 +59,8 @@ func (d *drop) faults() []fault {
 		{"kill -9 and start of the daemon of a backend's node", nothing, restart(d.victim, d.Kill), whole},
 		{"crash of a backend's node", someTrouble, crash(d.victim), without(d.victim)},
 		{"its return", nothing, start(d.victim), whole},
-		{"the link of a backend's node cut", someTrouble, func(ctx context.Context) error { return d.Unplug(ctx, d.victim, false) }, without(d.victim)},
-		{"its link back", nothing, func(ctx context.Context) error { return d.Plug(ctx, d.victim) }, whole},
+		{"a backend's node unplugged", someTrouble, func(ctx context.Context) error { return d.Unplug(ctx, d.victim, false) }, without(d.victim)},
+		{"the node plugged in again", nothing, func(ctx context.Context) error { return d.Plug(ctx, d.victim) }, whole},
 		{"crash of the leader, which has a backend", someTrouble, d.crashLeader, without(d.leader)},
 		{"the return of the old leader", nothing, start(d.leader), whole},
 	}
@@ -135,13 +135,13 @@ func (d *drop) tryFault(ctx context.Context, f fault, bound time.Duration) error
 	longest := time.Duration(0)
 	for i, w := range d.asked {
 		for j, r := range reports[i] {
-			d.Printf("  %-24s %6d tries, %4d failed, %3d slow, no success for %7.3f s, trouble for %7.3f s%s%s",
+			d.Printf("  %-24s %6d tries, %4d failed, %3d slow, no success for %7.3f s, disrupted for %7.3f s%s%s",
 				w.names[j], r.Tries, r.Failures, r.Slow, r.Gap.Seconds(), r.Spell.Seconds(), details(r), stall(w, r))
 			if !w.kept {
 				longest = max(longest, r.Gap, r.Spell)
 			}
 			if r.Window < took {
-				errs = append(errs, fmt.Errorf("%s: the client was itself started anew", w.names[j]))
+				errs = append(errs, fmt.Errorf("%s: the client itself was restarted", w.names[j]))
 			}
 			if r.Failures > 0 && (f.allowed == nothing || f.allowed == keptEnd && !w.kept) {
 				errs = append(errs, fmt.Errorf("%s: %d of %d failed: %v%s", w.names[j], r.Failures, r.Tries, r.Errors, stall(w, r)))
@@ -149,13 +149,13 @@ func (d *drop) tryFault(ctx context.Context, f fault, bound time.Duration) error
 		}
 	}
 	if f.allowed == someTrouble {
-		verdict := "kept"
+		verdict := "met"
 		if longest > promised {
 			verdict = "missed"
 		}
-		d.Printf("  longest trouble of those who connect anew %s: promise %s: %s", seconds(longest), promised, verdict)
+		d.Printf("  longest disruption of new connections %s: limit %s: %s", seconds(longest), promised, verdict)
 		if longest > bound {
-			errs = append(errs, fmt.Errorf("trouble for %s, more than %s", seconds(longest), bound))
+			errs = append(errs, fmt.Errorf("disrupted for %s, more than %s", seconds(longest), bound))
 		}
 	}
 	return errors.Join(errs...)
@@ -165,7 +165,7 @@ func (d *drop) tryFault(ctx context.Context, f fault, bound time.Duration) error
 func details(r caller.Report) string {
 	text := ""
 	if r.Missed > 0 {
-		text = fmt.Sprintf(", %d not begun", r.Missed)
+		text = fmt.Sprintf(", %d not started", r.Missed)
 	}
 	if r.Failures > 0 {
 		text += fmt.Sprintf(" %v, after %s at most%s", r.Errors, seconds(r.Hung), when(r))
@@ -179,7 +179,7 @@ func stall(w *watched, r caller.Report) string {
 	if w.kept || r.Stall < promised/2 {
 		return ""
 	}
-	return fmt.Sprintf("; the client itself stood still for %s", seconds(r.Stall))
+	return fmt.Sprintf("; the client itself stalled for %s", seconds(r.Stall))
 }
 
 // when lists the times of the first failures, relative to the start of the report's period.
@@ -187,7 +187,7 @@ func when(r caller.Report) string {
 	if len(r.Failed) == 0 {
 		return ""
 	}
-	return ", begun at " + list(r.Failed) + " s"
+	return ", started at " + list(r.Failed) + " s"
 }
 
 func (d *drop) take(ctx context.Context, path string) (out [][]caller.Report, err error) {

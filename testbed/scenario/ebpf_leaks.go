@@ -52,7 +52,7 @@ func (b *Bed) Traces(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		b.Printf("%s holds %d pins", node, len(strings.Fields(pins)))
+		b.Printf("%s has %d pins", node, len(strings.Fields(pins)))
 	}
 	return nil
 }
@@ -84,6 +84,6 @@ func (b *Bed) sameBPF(ctx context.Context, before leak.Snapshot) error {
 	if err != nil {
 		return err
 	}
-	b.Printf("none that was not there before, %s later", seconds(time.Since(began)))
+	b.Printf("no new objects remain %s later", seconds(time.Since(began)))
 	return nil
 }

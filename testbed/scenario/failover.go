@@ -231,7 +231,7 @@ func (b *Bed) remove(ctx context.Context, node, way string) (back func() error, 
 		_, err := b.on(ctx, node, nil, "moot", "leave")
 		return func() error { return b.rejoin(ctx, node) }, err
 	}
-	return nil, fmt.Errorf("no way %q", way)
+	return nil, fmt.Errorf("unknown failure mode %q", way)
 }
 
 // rejoin adds a node that has left as a new machine with the same name.

@@ -186,7 +186,7 @@ func (p *peerImages) refused(ctx context.Context) (_ string, err error) {
 	if _, err := p.start(ctx, p.private, "right", false, p.Nodes[0]); err != nil {
 		return "", err
 	}
-	return "no node gives them the private image", p.wantRefused(ctx)
+	return "no node serves them the private image", p.wantRefused(ctx)
 }
 
 func (p *peerImages) wantRefused(ctx context.Context) error {

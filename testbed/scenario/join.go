@@ -69,7 +69,7 @@ func (b *Bed) Join(ctx context.Context, objects, size, rounds int) error {
 		if err != nil {
 			return err
 		}
-		b.Printf("%s: the daemon holds %d objects of %d bytes with %d MB of anonymous memory", node, objects, size, n>>20)
+		b.Printf("%s: the daemon stores %d objects of %d bytes in %d MB of anonymous memory", node, objects, size, n>>20)
 	}
 	return nil // the namespace is removed with the cluster; deleting it would take minutes
 }

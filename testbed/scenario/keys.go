@@ -58,7 +58,7 @@ func (b *Bed) tryKeys(ctx context.Context, keys nodeKeys, nodes []string, welcom
 		}
 		for what, err := range results {
 			if (err == nil) != welcome {
-				errs = append(errs, fmt.Errorf("%s: %s: let in %v, %w", node, what, err == nil, err))
+				errs = append(errs, fmt.Errorf("%s: %s: accepted %v, %w", node, what, err == nil, err))
 			}
 		}
 	}
@@ -111,7 +111,7 @@ func (b *Bed) greet(ctx context.Context, cert tls.Certificate, addr string) erro
 	}
 	_, err = conn.Read(make([]byte, 1))
 	if errors.Is(err, io.EOF) {
-		return errors.New("it hangs up")
+		return errors.New("it closes the connection")
 	}
 	if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 		return nil // it waits

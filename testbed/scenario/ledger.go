@@ -96,7 +96,7 @@ func (l *ledger) check(ctx context.Context, s *space, nodes []string) error {
 				len(missing), node, strings.Join(missing[:min(len(missing), 20)], "\n"))
 		}
 		if node == nodes[0] {
-			s.Printf("acknowledged writes: %d, all there on %d nodes but %d listed as conflicts", l.size()+len(l.counters), len(nodes), listed)
+			s.Printf("acknowledged writes: %d, all present on %d nodes except %d listed as conflicts", l.size()+len(l.counters), len(nodes), listed)
 		}
 	}
 	return nil

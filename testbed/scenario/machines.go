@@ -74,7 +74,7 @@ func (b *Bed) Machines(ctx context.Context) (err error) {
 		return err
 	}
 	return b.inOrder(ctx, []part{
-		{"a pod has no place", m.grow},
+		{"a pod is unschedulable", m.grow},
 		{"the machine is idle, and the leader crashes while it is removed", m.shrink},
 		{"the provider fails", m.fails},
 		{"the machine does not join", m.strays},
@@ -218,7 +218,7 @@ func (m *machines) shrink(ctx context.Context) (string, error) {
 	if err := m.Start(ctx, leader); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("it was idle for %s; %s after the crash of %s it was no member any more, and its machine was off", seconds(idle), seconds(gone), leader),
+	return fmt.Sprintf("it was idle for %s; %s after the crash of %s it was no longer a member, and its machine was off", seconds(idle), seconds(gone), leader),
 		m.WaitWhole(ctx, m.members)
 }
 
@@ -250,7 +250,7 @@ func (m *machines) joins(ctx context.Context) (string, error) { return m.placed(
 
 // says waits until every node and an Event report a message.
 func (m *machines) says(ctx context.Context, what string) error {
-	return m.eventually(ctx, "being told "+what, func(ctx context.Context) error {
+	return m.eventually(ctx, "the message "+what, func(ctx context.Context) error {
 		for _, node := range m.members {
 			if status, err := m.on(ctx, node, nil, "moot", "status"); err != nil || !strings.Contains(status, what) {
 				return errors.Join(err, fmt.Errorf("moot status on %s: %s", node, status))

@@ -183,7 +183,7 @@ func (m *majority) lastRunsAll(ctx context.Context, crashed []string, began time
 	if err := m.complete(ctx, []string{m.last}); err != nil {
 		return err
 	}
-	m.Printf("%s crashed at once: kubectl on %s answered after %s, they were not ready after %s, all %d Deployments complete after %s (promised: 10 s)",
+	m.Printf("%s crashed at once: kubectl on %s answered after %s, they were not ready after %s, all %d Deployments complete after %s (limit: 10 s)",
 		strings.Join(crashed, ", "), m.last, seconds(served), seconds(marked), len(m.apps), seconds(time.Since(began)))
 	return m.outside(m.last)(ctx)
 }
@@ -259,7 +259,7 @@ func (b *Bed) Asleep(ctx context.Context, pause, watchFor time.Duration) error {
 		if err := b.wholeAgain(ctx); err != nil {
 			return err
 		}
-		b.Printf("%s paused for %s: nothing moved in the %s after", strings.Join(nodes, ", "), seconds(pause), seconds(watchFor))
+		b.Printf("%s paused for %s: no pod moved in the following %s", strings.Join(nodes, ", "), seconds(pause), seconds(watchFor))
 	}
 	return m.end(ctx, rest[0])
 }

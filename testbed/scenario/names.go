@@ -163,7 +163,7 @@ func (n *names) findPods(ctx context.Context) error {
 				}
 			}
 			if len(there) != len(n.Nodes) {
-				return fmt.Errorf("ready on %v, as %s has it", there, via)
+				return fmt.Errorf("ready on %v, according to %s", there, via)
 			}
 		}
 		return nil
@@ -318,7 +318,7 @@ func (n *names) isolate(ctx context.Context, lone string) error {
 	}); err != nil {
 		return err
 	}
-	n.Printf("%s cut off from all: its headless answers lead to its own pod alone after %s, others' not to it after %s; names resolve on it",
+	n.Printf("%s isolated: its headless answers have only its own pod after %s, other nodes' answers omit that pod after %s; names resolve on it",
 		lone, seconds(alone), seconds(elsewhere))
 	return n.Heal(ctx)
 }
@@ -357,8 +357,8 @@ func (n *names) restart(ctx context.Context, node string) error {
 		return err
 	}
 	if len(failed) > 0 {
-		return fmt.Errorf("SIGTERM and start of %s, %d questions: %w", node, asked, errors.Join(failed...))
+		return fmt.Errorf("SIGTERM and start of %s, %d queries: %w", node, asked, errors.Join(failed...))
 	}
-	n.Printf("SIGTERM and start of the daemon on %s: %d questions asked there meanwhile, all answered", node, asked)
+	n.Printf("SIGTERM and start of the daemon on %s: %d queries there meanwhile, all answered", node, asked)
 	return nil
 }

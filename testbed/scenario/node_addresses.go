@@ -34,7 +34,7 @@ func (b *Bed) Addresses(ctx context.Context) error {
 		{"every API server to every pod, with a proxy", s.proxied},
 		{"every API server to a webhook, with a proxy", s.hooked},
 		{"a running node gets another address", m.renewed},
-		{"the default route moves to another card", m.rerouted},
+		{"the default route moves to another interface", m.rerouted},
 	})
 }
 
@@ -79,7 +79,7 @@ func (m *moving) together(ctx context.Context) error {
 		return err
 	}
 	for _, via := range m.Nodes {
-		err := m.eventually(ctx, "all Ready and their logs at hand on "+via, func(ctx context.Context) error {
+		err := m.eventually(ctx, "all Ready and their logs readable on "+via, func(ctx context.Context) error {
 			var errs []error
 			for _, node := range m.Nodes {
 				errs = append(errs, m.readyAt(ctx, via, node))

@@ -90,7 +90,7 @@ func (s *space) bootAlone(ctx context.Context, node string, own int, bare bool) 
 		how = "no address, no link and no route"
 	}
 	s.Printf("%s booted alone with %s: Ready after %s", node, how, seconds(ready))
-	err := s.eventually(ctx, fmt.Sprintf("%d pods of before ready on %s", own, node), func(ctx context.Context) error {
+	err := s.eventually(ctx, fmt.Sprintf("%d earlier pods ready on %s", own, node), func(ctx context.Context) error {
 		out, err := s.Kubectl(ctx, node, "-n", s.name, "get", "pods", "--field-selector=spec.nodeName="+node, "-l", "app=web", "-o",
 			`jsonpath={range .items[*]}{.metadata.deletionTimestamp}{.status.containerStatuses[0].ready}{.status.containerStatuses[0].restartCount}{" "}{end}`)
 		if err != nil {
@@ -110,7 +110,7 @@ func (s *space) bootAlone(ctx context.Context, node string, own int, bare bool) 
 	if err != nil {
 		return err
 	}
-	s.Printf("its %d pods of before ran again after %s", own, seconds(time.Since(began)))
+	s.Printf("its %d earlier pods ran again after %s", own, seconds(time.Since(began)))
 	if _, err := s.Kubectl(ctx, node, "-n", s.name, "create", "configmap", "offline", "--from-literal=word=kept"); err != nil {
 		return err
 	}

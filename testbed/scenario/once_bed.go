@@ -69,7 +69,7 @@ func (b *Bed) oncePart(ctx context.Context, p oncePart) error {
 	if err := errors.Join(err, twice); err != nil {
 		return errors.Join(err, o.keepEvidence(ctx))
 	}
-	b.Printf("  held in %s; no identity ran twice", seconds(time.Since(began)))
+	b.Printf("  passed in %s; no identity ran twice", seconds(time.Since(began)))
 	return b.eventually(ctx, "clean up", func(ctx context.Context) error { return s.end(ctx, b.Nodes[0]) })
 }
 

@@ -92,7 +92,7 @@ func (o *onceBed) etcdSurvives(ctx context.Context) error {
 		o.Printf("  %s crashed: all members served all %d keys after %s", victim, keys, seconds(heartbeat.Now()-o.faultAt))
 		for _, pod := range lost {
 			if took := o.log.latest(pod, rest).Started - o.faultAt; took > moveBound {
-				late = errors.Join(late, fmt.Errorf("%s ran again %s after the crash of %s; promised: %s", pod, seconds(took), victim, moveBound))
+				late = errors.Join(late, fmt.Errorf("%s ran again %s after the crash of %s; limit: %s", pod, seconds(took), victim, moveBound))
 			}
 		}
 		if err := inTurn(ctx, o.start(victim), o.whole, o.etcdHas(victim, pods, keys)); err != nil {

@@ -41,7 +41,7 @@ func (o *onceBed) brokenLink(ctx context.Context) error {
 		return err
 	}
 	cut := func(ctx context.Context, ends ...string) error { return o.Cut(ctx, ends[:1], ends[1:]) }
-	return o.keepsPods(ctx, o.inject("cut the link", cut, leader, follower), o.lasts(2*pastReplacement), o.heal, o.whole)
+	return o.keepsPods(ctx, o.inject("break the link", cut, leader, follower), o.lasts(2*pastReplacement), o.heal, o.whole)
 }
 
 func (o *onceBed) fenceResets(ctx context.Context) error {

@@ -60,7 +60,7 @@ func (o *onceBed) whole(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return inTurn(ctx, o.component(o.Nodes...), o.call(o.Nodes[0], "all nodes take pods", func(ctx context.Context, c kubernetes.Interface) error {
+	return inTurn(ctx, o.component(o.Nodes...), o.call(o.Nodes[0], "all nodes accept pods", func(ctx context.Context, c kubernetes.Interface) error {
 		nodes, err := c.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 		if err != nil {
 			return err

@@ -22,7 +22,7 @@ func (b *Bed) OnceTwo(ctx context.Context) error {
 		oncePart{"a planned stop keeps pods", (*onceBed).plannedStop},
 		oncePart{"a named node breaks the tie", (*onceBed).tieByNode},
 		oncePart{"with a witness either node may be lost", w.part((*onceBed).eitherLost)},
-		oncePart{"with a witness one side of a cut goes on", w.part((*onceBed).oneSideWins)},
+		oncePart{"with a witness one side of a partition continues", w.part((*onceBed).oneSideWins)},
 		oncePart{"a tie waits for an unreachable witness", w.part(func(o *onceBed, ctx context.Context) error { return o.witnessAway(ctx, w) })},
 		oncePart{"without a tie-breaker pods wait for moot remove", (*onceBed).tieByNobody})
 }

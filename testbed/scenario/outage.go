@@ -118,6 +118,6 @@ func (s *space) soleSurvivor(ctx context.Context, node string, crashed []string)
 	if err := s.settle(ctx, node, "new", []string{node}); err != nil {
 		return err
 	}
-	s.Printf("and ran a new Deployment %s after it was asked", seconds(time.Since(began)))
+	s.Printf("and ran a new Deployment %s after it was created", seconds(time.Since(began)))
 	return s.Usage(ctx, []string{node})
 }

@@ -56,7 +56,7 @@ func (b *Bed) Split(ctx context.Context, left, right []string, hold time.Duratio
 	if err := b.wholeAgain(ctx); err != nil {
 		return err
 	}
-	b.Printf("%s | %s cut for %s or more: equal digests %s after it healed",
+	b.Printf("%s | %s partitioned for %s or more: equal digests %s after it healed",
 		strings.Join(left, ","), strings.Join(right, ","), seconds(hold), seconds(time.Since(began)))
 	// Run all checks, because one failure may explain another.
 	var broken error
@@ -140,7 +140,7 @@ func (s *split) whileCut(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		s.Printf("cut: %s leads %s", leader, strings.Join(side, ","))
+		s.Printf("partitioned: %s leads %s", leader, strings.Join(side, ","))
 	}
 	lc, err := s.Client(l)
 	if err != nil {
@@ -177,7 +177,7 @@ func (s *split) whileCut(ctx context.Context) error {
 	}
 	for i, step := range steps {
 		if err := step(); err != nil {
-			return fmt.Errorf("while cut, step %d: %w", i+1, err)
+			return fmt.Errorf("during the partition, step %d: %w", i+1, err)
 		}
 	}
 	return nil
@@ -202,7 +202,7 @@ func (s *split) noNamespace(ctx context.Context, via string) error {
 			return nil
 		}
 		if err == nil {
-			err = fmt.Errorf("it is there, %s: %+v", ns.Status.Phase, ns.Status.Conditions)
+			err = fmt.Errorf("it still exists, %s: %+v", ns.Status.Phase, ns.Status.Conditions)
 		}
 		return err
 	})
@@ -242,7 +242,7 @@ func (s *split) mergedLives(ctx context.Context) error {
 				return err
 			}
 			if got != nil {
-				return fmt.Errorf("%s is there on %s: %v", name, node, got)
+				return fmt.Errorf("%s exists on %s: %v", name, node, got)
 			}
 		}
 		got, err := s.data(ctx, node, "created")
@@ -271,7 +271,7 @@ func (s *split) mergedNamespace(ctx context.Context) error {
 		if err := s.eventually(ctx, "what was created in the namespace is gone on "+node, func(ctx context.Context) error {
 			got, err := s.doomed.data(ctx, node, "late")
 			if err == nil && got != nil {
-				err = fmt.Errorf("it is there: %v", got)
+				err = fmt.Errorf("it still exists: %v", got)
 			}
 			return err
 		}); err != nil {
@@ -322,7 +322,7 @@ func (s *split) mergeTold(ctx context.Context) error {
 			return err
 		}
 	}
-	s.Printf("an Event on the object tells of each")
+	s.Printf("an Event on the object reports each")
 	return nil
 }
 

@@ -44,7 +44,7 @@ func (s *split) mergedAddresses(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		err = s.eventually(ctx, "addresses given once, on "+node, func(ctx context.Context) error {
+		err = s.eventually(ctx, "unique addresses on "+node, func(ctx context.Context) error {
 			left, err := c.CoreV1().Services(s.name).Get(ctx, "twice-left", metav1.GetOptions{})
 			if err != nil {
 				return err
@@ -58,7 +58,7 @@ func (s *split) mergedAddresses(ctx context.Context) error {
 				return x.Spec.ClusterIP == twiceIP && x.Spec.Ports[0].NodePort == twicePort
 			})
 			if kept < 0 {
-				return errors.New("nobody kept the address")
+				return errors.New("no Service kept the address")
 			}
 			moved = *both[1-kept]
 			if moved.Spec.Type != corev1.ServiceTypeNodePort || moved.Spec.ClusterIP == "" || moved.Spec.ClusterIP == twiceIP ||
@@ -74,6 +74,6 @@ func (s *split) mergedAddresses(ctx context.Context) error {
 	if err := s.told(ctx, s.left[0], moved.Name); err != nil {
 		return err
 	}
-	s.Printf("one address given to two Services: %s got %s and node port %d instead, an Event tells", moved.Name, moved.Spec.ClusterIP, moved.Spec.Ports[0].NodePort)
+	s.Printf("one address given to two Services: %s got %s and node port %d instead, and an Event reports it", moved.Name, moved.Spec.ClusterIP, moved.Spec.Ports[0].NodePort)
 	return nil
 }

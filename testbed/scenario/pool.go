@@ -237,7 +237,7 @@ func (p *pooled) during(ctx context.Context, do func() error) (caller.Report, er
 		return p.eventually(ctx, "calm", func(ctx context.Context) error {
 			reports, err := w.report(ctx, "/peek")
 			if err == nil && reports[0].Calm < quiet {
-				err = fmt.Errorf("there was trouble %s ago", seconds(reports[0].Calm))
+				err = fmt.Errorf("the last error was %s ago", seconds(reports[0].Calm))
 			}
 			return err
 		})
@@ -308,7 +308,7 @@ func (p *pooled) ranges(ctx context.Context) (string, error) {
 	if err := p.patchService(ctx, "fenced", `{"spec":{"loadBalancerSourceRanges":["192.0.2.0/24"]}}`); err != nil {
 		return "", err
 	}
-	return "let in when named, and kept out otherwise", p.soon(ctx, "kept out", func(ctx context.Context) error {
+	return "allowed when listed, and blocked otherwise", p.soon(ctx, "kept out", func(ctx context.Context) error {
 		r, err := p.outside.askOne(ctx, question{tries: 2, timeout: time.Second}, at(ip, 80))
 		return errors.Join(err, p.outside.silent(r))
 	})

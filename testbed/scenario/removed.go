@@ -40,10 +40,10 @@ func (b *Bed) Removed(ctx context.Context) error {
 		return err
 	}
 	if err := b.tryKeys(ctx, keys, others, true); err != nil {
-		return fmt.Errorf("a member is not let in: %w", err)
+		return fmt.Errorf("a member is rejected: %w", err)
 	}
 	if _, err := b.on(ctx, via, nil, "moot", "remove", gone); err == nil {
-		return errors.New("a member that lives was removed without --force")
+		return errors.New("a running member was removed without --force")
 	}
 	watched, err := b.openStreams(ctx, gone, via)
 	if err != nil {
@@ -65,7 +65,7 @@ func (b *Bed) Removed(ctx context.Context) error {
 	case at := <-watched:
 		b.Printf("the daemon of %s ended %s after it was removed, and its watch and exec elsewhere %s after", gone, seconds(stopped), seconds(at.Sub(began)))
 	case <-time.After(10 * time.Second):
-		return errors.New("its watch or its exec on another node goes on")
+		return errors.New("its watch or its exec on another node continues")
 	}
 	if err := b.tryKeys(ctx, keys, others, false); err != nil {
 		return err

@@ -33,7 +33,7 @@ func (b *Bed) replay(ctx context.Context, victim string) (int, error) {
 		return 0, err
 	}
 	if len(frames) == 0 {
-		return 0, errors.New("replay: no packet of the members was heard")
+		return 0, errors.New("replay: no packet between members was captured")
 	}
 	sent := 0
 	err = until(ctx, context.WithoutCancel(ctx), func(i int) error {

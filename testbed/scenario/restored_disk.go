@@ -68,7 +68,7 @@ func (b *Bed) PutBack(ctx context.Context, node string, writes int) error {
 	if err := log.check(ctx, s, b.Nodes); err != nil {
 		return err
 	}
-	b.Printf("%s was put back, lost %d writes that others had and wrote %d alone: equal digests %s after it was plugged in, all %d there",
+	b.Printf("%s was rolled back, lost %d writes that others had and wrote %d alone: equal digests %s after it was plugged in, all %d present",
 		node, writes, writes, seconds(time.Since(began)), 2*writes)
 	return s.end(ctx, node)
 }

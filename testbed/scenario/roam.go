@@ -69,7 +69,7 @@ func (d *door) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	moved := d.node != node
 	d.mu.Unlock()
 	if moved {
-		return nil, errors.Join(errors.New("the door has moved"), conn.Close())
+		return nil, errors.Join(errors.New("the virtual address has moved"), conn.Close())
 	}
 	return conn, nil
 }
@@ -144,7 +144,7 @@ func (b *Bed) Roam(ctx context.Context, moves int, seed uint64) error {
 	if err := s.reflects(ctx, store); err != nil {
 		return err
 	}
-	b.Printf("a reflector moved %d times between %d nodes under %d writes holds the last state of every object", moves, len(b.Nodes), writes.Load())
+	b.Printf("a reflector moved %d times between %d nodes under %d writes has the last state of every object", moves, len(b.Nodes), writes.Load())
 	b.Printf("updates on one node of what was read on another: %d, none refused", moves)
 	return s.end(ctx, b.Nodes[0])
 }
@@ -236,7 +236,7 @@ func (s *space) roamMoves(ctx context.Context, d *door, c kubernetes.Interface, 
 	defer tick.Stop()
 	for i := range moves {
 		var read *corev1.ConfigMap
-		if err := s.every(ctx, 5*time.Millisecond, "read through the door", func(ctx context.Context) error {
+		if err := s.every(ctx, 5*time.Millisecond, "read through the virtual address", func(ctx context.Context) error {
 			var err error
 			read, err = maps.Get(ctx, "read-here", metav1.GetOptions{})
 			return err
@@ -275,7 +275,7 @@ func (s *space) reflects(ctx context.Context, store cache.Store) error {
 	if _, err := s.SameDigest(ctx, s.Nodes); err != nil {
 		return err
 	}
-	return s.eventually(ctx, "the reflector holds what the nodes have", func(ctx context.Context) error {
+	return s.eventually(ctx, "the reflector has the same objects as the nodes", func(ctx context.Context) error {
 		for _, node := range s.Nodes {
 			c, err := s.Client(node)
 			if err != nil {
@@ -288,14 +288,14 @@ func (s *space) reflects(ctx context.Context, store cache.Store) error {
 			for _, want := range all.Items {
 				got, ok, err := store.GetByKey(s.name + "/" + want.Name)
 				if err != nil || !ok {
-					return fmt.Errorf("%s of %s is not held, %w", want.Name, node, err)
+					return fmt.Errorf("%s of %s is not cached, %w", want.Name, node, err)
 				}
 				if have := got.(*corev1.ConfigMap); have.UID != want.UID || have.Data["n"] != want.Data["n"] {
-					return fmt.Errorf("%s is held with %q, %s has %q", want.Name, have.Data["n"], node, want.Data["n"])
+					return fmt.Errorf("%s is cached with %q, %s has %q", want.Name, have.Data["n"], node, want.Data["n"])
 				}
 			}
 			if held := len(store.ListKeys()); held != len(all.Items) {
-				return fmt.Errorf("%d objects are held, %s has %d", held, node, len(all.Items))
+				return fmt.Errorf("%d objects are cached, %s has %d", held, node, len(all.Items))
 			}
 		}
 		return nil

@@ -209,7 +209,7 @@ func (s *space) checkReplaced(ctx context.Context, via string, old nodeKeys) err
 			errs = append(errs, fmt.Errorf("%s was not replaced", name))
 		}
 	}
-	return errors.Join(append(errs, s.eventually(ctx, "no ConfigMap has an old authority", func(ctx context.Context) error {
+	return errors.Join(append(errs, s.eventually(ctx, "no ConfigMap has an old CA", func(ctx context.Context) error {
 		all, err := s.Kubectl(ctx, via, "get", "configmaps", "-A", "-o=go-template={{range .items}}{{range .data}}{{.}}{{end}}{{end}}.")
 		for _, name := range []string{"ca.crt", "front-proxy-ca.crt"} {
 			if err == nil && (strings.Contains(all, old.files[name]) || !strings.Contains(all, current.files[name])) {

@@ -61,14 +61,14 @@ func (b *Bed) Rotate(ctx context.Context) error {
 		return err
 	}
 	if now != leader {
-		b.Printf("the leader was %s and is %s: it was taken for dead, as a busy machine may be", leader, now)
+		b.Printf("the leader was %s and is %s: it was declared dead, which can happen on a busy machine", leader, now)
 	}
 	tokens, err := b.on(ctx, by, nil, "moot", "token", "list")
 	if err != nil {
 		return err
 	}
 	if !strings.Contains(tokens, "keys were rotated") {
-		return fmt.Errorf("a token of before the rotation is listed as good:\n%s", tokens)
+		return fmt.Errorf("a token from before the rotation is listed as valid:\n%s", tokens)
 	}
 	if err := b.Kill(ctx, by); err != nil {
 		return err
@@ -135,7 +135,7 @@ func (b *Bed) Restore(ctx context.Context, fresh bool) error {
 	if out, err = b.on(ctx, by, nil, "moot", "restore", "--into-living", file); err != nil {
 		return err
 	}
-	b.Printf("restored into the living cluster: %s", out)
+	b.Printf("restored into the running cluster: %s", out)
 	if _, err := b.SameDigest(ctx, b.Nodes); err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func (s *space) beginFrom(ctx context.Context, node, file string) error {
 		return err
 	}
 	if len(m.Members) != 1 || m.Leader != node {
-		return fmt.Errorf("the new cluster is not of its own: %+v", m)
+		return fmt.Errorf("the new cluster is not separate: %+v", m)
 	}
 	return nil
 }

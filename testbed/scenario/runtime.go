@@ -57,14 +57,14 @@ func (b *Bed) Runtime(ctx context.Context) (err error) {
 		}
 	}()
 	return b.inOrder(ctx, []part{
-		{"pods in the daemons' own containerd", e.deploy},
+		{"pods in the embedded containerd", e.deploy},
 		{"two nodes change the runtime", e.change},
 		{"images", e.images},
 		{"Services, names, exec, logs and metrics", e.use},
 		{"daemons are restarted", e.restartDaemons},
 		{"containerd is killed", e.restartRuntimes},
 		{"a node loses power", e.reboot},
-		{"a node goes back to the daemon's own containerd", e.back},
+		{"a node returns to the embedded containerd", e.back},
 		{"reset", e.reset},
 	})
 }
@@ -353,5 +353,5 @@ func (e *external) reset(ctx context.Context) (string, error) {
 			return "", fmt.Errorf("left on %s, %w:\n%s", node, err, left)
 		}
 	}
-	return "no pod is left in containerd, and nothing of Moot beside it", nil
+	return "no pod is left in containerd, and no other trace of Moot", nil
 }

@@ -191,7 +191,7 @@ func (s *shop) fenced(ctx context.Context) (string, error) {
 		return "", err
 	}
 	errs = append(errs, s.soonAnswered(ctx, s.outside, false, at(fencedIP, 80)))
-	return fmt.Sprintf("kept out %v, and let in when named", r.Errors), errors.Join(errs...)
+	return fmt.Sprintf("blocked %v, and allowed when listed", r.Errors), errors.Join(errs...)
 }
 
 // headless checks that a headless Service resolves to the pods' addresses.

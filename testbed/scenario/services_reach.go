@@ -45,7 +45,7 @@ func (s *shop) everywhere(ctx context.Context) (string, error) {
 		}
 		got, err := s.allAddresses(ctx, s.outside, svc, at(svc.Spec.ClusterIP, 80), at(balancedIP, 80), at(externalIP, 80))
 		if err != nil {
-			err = fmt.Errorf("by way of %s: %w", node, err)
+			err = fmt.Errorf("via %s: %w", node, err)
 		}
 		all, asked = append(all, err), append(asked, got...)
 	}
@@ -53,7 +53,7 @@ func (s *shop) everywhere(ctx context.Context) (string, error) {
 	for _, r := range asked {
 		tries, slowest = tries+r.Tries, max(slowest, r.Longest)
 	}
-	return fmt.Sprintf("ClusterIP, node ports, load balancer and external IP, TCP and UDP, from a pod, %d nodes and outside by way of each: %d tries of %d pairs, none failed, slowest %s",
+	return fmt.Sprintf("ClusterIP, node ports, load balancer and external IP, TCP and UDP, from a pod, %d nodes and outside via each: %d tries of %d pairs, none failed, slowest %s",
 		len(s.Nodes), tries, len(asked), millis(slowest)), errors.Join(all...)
 }
 
@@ -149,7 +149,7 @@ func (s *shop) ports(ctx context.Context) (string, error) {
 			}
 		}
 	}
-	return "80 leads to http 8080, 81 to other 9090, from a pod, a node and outside", errors.Join(errs...)
+	return "80 forwards to http 8080, 81 to other 9090, from a pod, a node and outside", errors.Join(errs...)
 }
 
 // hairpin checks that a pod reaches itself through a Service.

@@ -94,7 +94,7 @@ func (b *Bed) vitals(ctx context.Context, node string) (vitals, error) {
 		}
 	}
 	if v.pid == 0 {
-		return v, fmt.Errorf("the daemon of %s does not run", node)
+		return v, fmt.Errorf("the daemon of %s is not running", node)
 	}
 	files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", v.pid))
 	if err != nil {
@@ -127,7 +127,7 @@ func (b *Bed) vitals(ctx context.Context, node string) (vitals, error) {
 // calm waits until the node's number of open files is nearly back to its earlier value.
 func (b *Bed) calm(ctx context.Context, node string, before vitals) (vitals, error) {
 	var now vitals
-	err := b.eventually(ctx, node+" lets go of what strangers opened", func(ctx context.Context) error {
+	err := b.eventually(ctx, node+" closes the strangers' connections", func(ctx context.Context) error {
 		var err error
 		if now, err = b.vitals(ctx, node); err != nil {
 			return err
@@ -176,7 +176,7 @@ func (b *Bed) scan(ctx context.Context, addr string) error {
 	slices.Sort(open)
 	b.Printf("port scan of %s: %v answer", addr, open)
 	if len(unknown) > 0 {
-		return fmt.Errorf("ports that nobody should offer: %v", unknown)
+		return fmt.Errorf("ports that should be closed: %v", unknown)
 	}
 	return nil
 }
@@ -385,7 +385,7 @@ func (b *Bed) JoinRefused(ctx context.Context, from, to string) error {
 		return err
 	}
 	if !strings.Contains(log.String(), "token of another cluster") {
-		return fmt.Errorf("the log of %s does not tell of another cluster's token", to)
+		return fmt.Errorf("the log of %s does not mention another cluster's token", to)
 	}
 	m, err := b.Membership(ctx, to)
 	if err != nil {

@@ -110,7 +110,7 @@ func (o *observers) evictions(ctx context.Context) error {
 		if err := o.guard(ctx, round, labels); err != nil {
 			return err
 		}
-		if err := o.eventually(ctx, "a budget that lets pods go", func(ctx context.Context) error {
+		if err := o.eventually(ctx, "a budget that allows evictions", func(ctx context.Context) error {
 			b, err := budgets.Get(ctx, "guarded", metav1.GetOptions{})
 			if err == nil && (b.Status.CurrentHealthy != guardedPods || b.Status.DisruptionsAllowed != guardedPods-guardedStay) {
 				err = fmt.Errorf("its status is %+v", b.Status)

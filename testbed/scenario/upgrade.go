@@ -210,7 +210,7 @@ func (u *upgrade) underClients(ctx context.Context, what string, allowed toleran
 
 // sameContainers waits until all nodes report the original containers.
 func (u *upgrade) sameContainers(ctx context.Context) error {
-	return u.eventually(ctx, "the containers of before", func(ctx context.Context) error {
+	return u.eventually(ctx, "the earlier containers", func(ctx context.Context) error {
 		for _, node := range u.Nodes {
 			if now, err := u.running(ctx, node); err != nil || now != u.containers {
 				return errors.Join(fmt.Errorf("%s has\n%sthere were\n%s", node, now, u.containers), err)
@@ -246,7 +246,7 @@ func (u *upgrade) warned(ctx context.Context, via string) error {
 	if u.apart {
 		older = slices.DeleteFunc(slices.Clone(u.older), func(n string) bool { return !slices.Contains(u.Nodes, n) })
 	}
-	return u.eventually(ctx, "what "+via+" tells of older versions", func(ctx context.Context) error {
+	return u.eventually(ctx, "what "+via+" reports older versions", func(ctx context.Context) error {
 		m, err := u.Membership(ctx, via)
 		if err != nil {
 			return err

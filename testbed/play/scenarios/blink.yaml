@@ -1,4 +1,4 @@
-about: no pod moves or starts again when nodes stand still for a moment and daemons restart
+about: no pod moves or restarts when nodes pause for a moment and daemons restart
 nodes: 3
 steps:
   - deploy: 6

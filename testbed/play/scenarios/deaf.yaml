@@ -1,4 +1,4 @@
-about: a leader no longer hears the others, though they hear it, and comes back
+about: a leader can send but no longer receives, and then recovers
 steps:
   - deploy: 6
     then: 6 pods

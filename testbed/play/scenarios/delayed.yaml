@@ -1,4 +1,4 @@
-about: packets to and from the leader take 50 ms longer, and the cluster goes on taking changes
+about: packets to and from the leader take 50 ms longer, and the cluster keeps accepting changes
 nodes: 3
 steps:
   - deploy: 6

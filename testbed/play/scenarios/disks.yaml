@@ -1,4 +1,4 @@
-about: the leader's disk is full, then a disk is slow, and the cluster goes on taking changes
+about: the leader's disk is full, then a disk is slow, and the cluster keeps accepting changes
 nodes: 3
 disk: 2Gi
 steps:

@@ -1,4 +1,4 @@
-about: one in five packets of the leader gets lost, and the cluster goes on taking changes
+about: one in five packets of the leader gets lost, and the cluster keeps accepting changes
 nodes: 3
 steps:
   - deploy: 6

@@ -1,4 +1,4 @@
-about: a node dies for good, and a new machine takes its place
+about: a node is lost permanently, and a new machine takes its place
 nodes: 3
 steps:
   - deploy: 6

@@ -9,7 +9,7 @@ steps:
     stays: {same pods: 10s}
   - run: kubectl scale deployment/web --replicas=8
     on: last
-    text: a node of the older version takes a change
+    text: a node of the older version accepts a change
     then: 8 pods
   - crash: leader
     then: {one leader: 15s, 8 pods: 1m, answers: 30s}
