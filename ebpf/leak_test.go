@@ -141,7 +141,7 @@ func TestNothingIsLeft(t *testing.T) {
 				}
 				for o := range keep {
 					if !ours[o] {
-						t.Errorf("%s %d lives on, which was neither opened nor pinned", o.kind, o.id)
+						t.Errorf("%s %d still exists, though it was neither opened nor pinned", o.kind, o.id)
 					}
 				}
 				gone(t, "after Close", ours, keep)

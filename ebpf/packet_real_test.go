@@ -289,7 +289,7 @@ func TestOpenConnectionsOutliveDaemonAndBackendChange(t *testing.T) {
 					t.Errorf("%s: %d connections forgotten, %v", name, n, err)
 				}
 				if err := echo(conn, r, 1); err == nil {
-					t.Errorf("%s %s: a connection to a backend that is gone goes on", name, pod)
+					t.Errorf("%s %s: a connection to a removed backend still works", name, pod)
 				} else if !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.EPIPE) {
 					t.Errorf("%s %s: connection to a backend that is gone: %v, want it reset", name, pod, err)
 				}

@@ -145,7 +145,7 @@ func TestPortReuse(t *testing.T) {
 					c.answer = func(flags uint8) {
 						t.Helper()
 						if _, back := c.lab.answer(p, c.forwarded, flags, local); back.src != c.front.Addr || back.dst != c.from {
-							t.Fatalf("the answer goes on as %s > %s", back.src, back.dst)
+							t.Fatalf("the answer is forwarded as %s > %s", back.src, back.dst)
 						}
 					}
 					before := len(flows(t, p))
@@ -162,7 +162,7 @@ func TestPortReuse(t *testing.T) {
 					}
 					// Late packets from the old backend no longer count as replies.
 					if verdict, back := c.lab.answer(p, old, ack, local); verdict != verdictNext || back.src != old.dst {
-						t.Errorf("an answer of the old backend goes on as %s > %s, verdict %d", back.src, back.dst, verdict)
+						t.Errorf("an answer of the old backend is forwarded as %s > %s, verdict %d", back.src, back.dst, verdict)
 					}
 				})
 			}

@@ -238,7 +238,7 @@ func TestFragmentsFollowTheirFirst(t *testing.T) {
 			}
 			body := len(in) - 14
 			if offset > 0 && !bytes.Equal(in[len(in)-body+map[int]int{0: 20, 1: 40}[family]:], out[len(out)-body+map[int]int{0: 20, 1: 40}[family]:]) {
-				t.Errorf("%s: what the fragment at %d carries was changed", name, offset)
+				t.Errorf("%s: the payload of the fragment at %d was changed", name, offset)
 			}
 		}
 	}

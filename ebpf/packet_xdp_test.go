@@ -127,7 +127,7 @@ func TestXDPForwardsLikeTC(t *testing.T) {
 			for way, f := range map[string]frame{"there": there, "back": back} {
 				verdict, want := l.pass(p, "moot_uplink_in", f.wire())
 				if verdict != verdictRedirect {
-					t.Fatalf("%s %s %s: the tc program says %d", name, proto, way, verdict)
+					t.Fatalf("%s %s %s: the tc program returns %d", name, proto, way, verdict)
 				}
 				copy(want, macOfOther) // which the kernel fills in later
 				copy(want[6:], macOfA)

@@ -47,10 +47,10 @@ func TestSCTPDoesNotPassAsTheNode(t *testing.T) {
 	}
 	g.apply(Policies{Pods: g.has(1, 1)})
 	if g.sctpArrives("out", "poda", pod, 1002, 80) {
-		t.Error("a client outside reaches a pod that lets nobody in")
+		t.Error("an external client reaches a pod that denies all ingress")
 	}
 	if g.sctpArrives("poda", "a", node, 1003, 30080) {
-		t.Error("a pod that may reach nobody reaches a NodePort")
+		t.Error("a pod that denies all egress reaches a NodePort")
 	}
 	if !g.sctpArrives("a", "poda", pod, 1004, 80) || !g.sctpArrives("poda", "a", node, 80, 1004) {
 		t.Error("the node does not reach its pod, or gets no answer")

@@ -153,14 +153,14 @@ func TestOpenConnectionsMeetNewPolicies(t *testing.T) {
 	began, asked := g.conn("poda", "podb"), g.conn("podb", "poda")
 	g.apply(Policies{Peers: numbers("podb"), Pods: g.has(1, 0)})
 	if err := began(); err != nil {
-		t.Errorf("a connection that the pod began, which lets nobody in: %v", err)
+		t.Errorf("an outgoing connection of a pod that denies all ingress: %v", err)
 	}
 	if asked() == nil {
-		t.Error("a connection to the pod goes on, which lets nobody in")
+		t.Error("a connection to a pod that denies all ingress still works")
 	}
 	g.apply(Policies{Peers: numbers("podb"), Pods: g.has(1, 1)})
 	if began() == nil {
-		t.Error("a connection of the pod goes on, which may reach nobody")
+		t.Error("a connection of a pod that denies all egress still works")
 	}
 }
 

@@ -67,7 +67,7 @@ func TestPinnedMapsKeepTheirSize(t *testing.T) {
 	b := openNode(t, cfg)
 	var is affinity
 	if err := b.coll.Maps["moot_affinity"].Lookup(key, &is); err != nil || is != value {
-		t.Errorf("what a map of another size held: %+v, %v", is, err)
+		t.Errorf("the entry from a map of another size: %+v, %v", is, err)
 	}
 	packets, err := loadPacket()
 	if err != nil {
@@ -124,7 +124,7 @@ func TestRecreatedMapsAreResized(t *testing.T) {
 	}
 	b := openNode(t, cfg)
 	if got := b.packets.coll.Maps["moot_flows"].MaxEntries(); got == small.MaxEntries {
-		t.Errorf("moot_flows was made anew with room for %d entries, as before", got)
+		t.Errorf("moot_flows was recreated with room for %d entries, as before", got)
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)

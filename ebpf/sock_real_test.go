@@ -38,7 +38,7 @@ func inNode(t *testing.T) (Config, bool) {
 		}
 		group, err := os.MkdirTemp(root, "moot-test-") //nolint:usetesting // a cgroup, not a plain directory
 		if err != nil {
-			t.Skipf("make cgroup: %v", err)
+			t.Skipf("create cgroup: %v", err)
 		}
 		dir, err := os.Open(group)
 		if err != nil {

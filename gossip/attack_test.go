@@ -170,7 +170,7 @@ func TestNonMembersAreRejected(t *testing.T) {
 		// With TLS 1.3 the server's verdict comes after the client is done.
 		_, err := io.ReadFull(c, make([]byte, 1))
 		if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
-			t.Errorf("%s: is let in", what)
+			t.Errorf("%s: accepted", what)
 			return nil
 		}
 		return err
@@ -191,7 +191,7 @@ func TestNonMembersAreRejected(t *testing.T) {
 		}
 	}
 	if log.matching("PRIVATE") > 0 {
-		t.Error("the log holds a key")
+		t.Error("the log contains a key")
 	}
 	speaks(t, n1, n2)
 }

@@ -97,13 +97,13 @@ func TestPauseIsASuspicionOnly(t *testing.T) {
 		for time.Now().Before(deadline) {
 			for _, n := range c.Nodes {
 				if strings.Contains(states(n), string(gossip.StateDead)) {
-					t.Fatalf("%s holds %s", n.Name, states(n))
+					t.Fatalf("%s has %s", n.Name, states(n))
 				}
 			}
 			simulate.Pass(10 * time.Millisecond)
 		}
 		if !whole(c.Nodes) {
-			t.Errorf("n1 holds %s", states(c.Nodes[0]))
+			t.Errorf("n1 has %s", states(c.Nodes[0]))
 		}
 	})
 }
@@ -126,7 +126,7 @@ func TestKilledDaemonComesBack(t *testing.T) {
 		}
 		await(t, 10*time.Second, "it is back", func() bool { return whole(c.Nodes) })
 		if got := leaders(c.Nodes); len(got) != 1 || got[0] != "n2" {
-			t.Errorf("leaders %v, want n2: n1 was born anew", got)
+			t.Errorf("leaders %v, want n2: n1 has a new start time", got)
 		}
 	})
 }
@@ -151,7 +151,7 @@ func TestKilledDaemonIsDead(t *testing.T) {
 		})
 		t.Logf("dead after %v", took)
 		if took < 1750*time.Millisecond {
-			t.Error("a daemon that starts again would be taken for dead")
+			t.Error("a restarting daemon would be declared dead")
 		}
 		if got := leaders(left); len(got) != 1 || got[0] != "n2" {
 			t.Errorf("leaders %v, want the oldest left", got)
@@ -230,7 +230,7 @@ func TestRestartedNodeKnowsTheDead(t *testing.T) {
 		}
 		await(t, 10*time.Second, "ready alone", func() bool { return isReady(n3) })
 		if got := states(n3); got != "n1=dead n2=dead n3=alive" {
-			t.Errorf("n3 holds %s", got)
+			t.Errorf("n3 has %s", got)
 		}
 		if got := leaders(running(c)); len(got) != 1 {
 			t.Errorf("leaders %v", got)
@@ -343,10 +343,10 @@ func TestLeaveHandsOver(t *testing.T) {
 		})
 		simulate.Pass(time.Minute)
 		if got := states(rest[0]); got != "n1=left n2=alive n3=alive" {
-			t.Errorf("n2 holds %s", got)
+			t.Errorf("n2 has %s", got)
 		}
 		if values, err := rest[0].Replica.List(t.Context(), "/moot/members/"); err != nil || len(values) != 2 {
-			t.Errorf("register holds %v, %v", values, err)
+			t.Errorf("member records are %v, %v", values, err)
 		}
 	})
 }
@@ -441,7 +441,7 @@ func TestCatchUpNamesTheHung(t *testing.T) {
 			t.Errorf("one is hung: %v", err)
 		}
 		if took := time.Since(began); took > 7*time.Second {
-			t.Errorf("one hung member held it up for %v", took)
+			t.Errorf("one hung member delayed it for %v", took)
 		}
 		if _, ok := c.Nodes[0].Memory().Get("/k/b"); !ok {
 			t.Error("a live member's change is missing")
@@ -508,7 +508,7 @@ func TestOtherMajorVersionIsRefused(t *testing.T) {
 		c.Nodes[2].Agent = nil
 		await(t, 5*time.Second, "the others are a cluster", func() bool { return whole(c.Nodes[:2]) })
 		if got := states(c.Nodes[0]); got != "n1=alive n2=alive" {
-			t.Errorf("n1 holds %s", got)
+			t.Errorf("n1 has %s", got)
 		}
 	})
 }
@@ -528,7 +528,7 @@ func TestYoungerMemberWithTheSameNameIsRefused(t *testing.T) {
 		twin.Agent = nil
 		simulate.Pass(5 * time.Second)
 		if !whole(running(c)) {
-			t.Errorf("n1 holds %s", states(c.Nodes[0]))
+			t.Errorf("n1 has %s", states(c.Nodes[0]))
 		}
 	})
 }
@@ -566,7 +566,7 @@ func TestKeysRotate(t *testing.T) {
 		simulate.Pass(30 * time.Second)
 		for _, n := range c.Nodes {
 			if !whole(c.Nodes) {
-				t.Errorf("%s holds %s", n.Name, states(n))
+				t.Errorf("%s has %s", n.Name, states(n))
 			}
 		}
 		if err := c.Nodes[0].Agent.SetKeys([][]byte{{1}}); err == nil {
@@ -599,7 +599,7 @@ func TestStability(t *testing.T) {
 		dot := crdt.Vector{c.Nodes[1].Replica.Origin(): c.Nodes[1].Replica.Vector()[c.Nodes[1].Replica.Origin()]}
 		simulate.Pass(time.Minute)
 		if c.Nodes[0].Memory().Stable().Includes(dot) {
-			t.Error("what a dead member lacks is called stable")
+			t.Error("changes that a dead member lacks count as stable")
 		}
 		if err := c.Nodes[0].Agent.Remove(t.Context(), "n3"); err != nil {
 			t.Fatal(err)

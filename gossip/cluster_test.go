@@ -177,7 +177,7 @@ func TestCrashIsNoticed(t *testing.T) {
 			t.Errorf("leaders %v, want the oldest left", got)
 		}
 		if !whole(left) {
-			t.Errorf("survivors are not whole: %s", states(left[0]))
+			t.Errorf("survivors are not one cluster: %s", states(left[0]))
 		}
 	})
 }

@@ -119,7 +119,7 @@ func (f *faults) heal() {
 	for _, n := range c.Nodes {
 		for _, m := range n.Agent.Status().Members {
 			if m.State != gossip.StateAlive || m.Differs {
-				t.Errorf("%s holds %+v", n.Name, m)
+				t.Errorf("%s has %+v", n.Name, m)
 			}
 		}
 	}

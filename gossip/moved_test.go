@@ -84,7 +84,7 @@ func TestSeedOfAConnectedMember(t *testing.T) {
 			t.Errorf("three members called the address %d times within ten minutes", dials)
 		}
 		if !whole(c.Nodes) {
-			t.Errorf("n1 holds %s", states(c.Nodes[0]))
+			t.Errorf("n1 has %s", states(c.Nodes[0]))
 		}
 	})
 }

@@ -157,7 +157,7 @@ func TestMeshTailsAll(t *testing.T) {
 		t.Errorf("tails %v", got)
 	}
 	if tn.due(time.Unix(1e6, 0)) {
-		t.Error("a mesh is drawn anew")
+		t.Error("a full mesh was chosen again")
 	}
 }
 

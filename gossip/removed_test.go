@@ -40,7 +40,7 @@ func TestRemovedMachine(t *testing.T) {
 			}
 			n3.done <- err // for stop
 		case <-time.After(time.Minute):
-			t.Fatalf("%s it goes on", what)
+			t.Fatalf("%s it keeps running", what)
 		}
 	}
 	out.Store(true)

@@ -45,7 +45,7 @@ func TestStoresConverge(t *testing.T) {
 	eventually(t, "stores agree", func() bool { return agreed(all...) })
 	for _, m := range all {
 		if got := m.get("/registry/pods/default/p7"); got != pod("p7", "1") {
-			t.Errorf("%s holds %q", m.name, got)
+			t.Errorf("%s has %q", m.name, got)
 		}
 	}
 	eventually(t, "writes are acknowledged by a peer", func() bool {
@@ -76,7 +76,7 @@ func TestStoresConvergeAfterARestart(t *testing.T) {
 	n3.start(all[1].addr)
 	eventually(t, "stores agree", func() bool { return agreed(all...) && n3.alive() == 3 })
 	if got := n3.get("/registry/pods/default/gone"); got != "" {
-		t.Errorf("what was deleted is %q", got)
+		t.Errorf("the deleted key is %q", got)
 	}
 }
 

@@ -85,7 +85,7 @@ func TestBootstrapPassesAStuckPeer(t *testing.T) {
 		}
 		t.Logf("bootstrapped after %v", time.Since(began))
 		if !n3.Replica.Vector().Includes(n2.Replica.Vector()) {
-			t.Error("bootstrapped, and without what the other has")
+			t.Error("bootstrapped without the other node's data")
 		}
 	})
 }
@@ -109,7 +109,7 @@ func TestApplyFailureIsLoggedOnce(t *testing.T) {
 		put(t, n1, "/registry/pods/p", "x")
 		simulate.Pass(time.Minute)
 		if n := log.matching("cannot apply a peer's changes"); n != 1 {
-			t.Errorf("it was told %d times", n)
+			t.Errorf("it was notified %d times", n)
 		}
 	})
 }

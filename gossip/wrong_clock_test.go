@@ -187,7 +187,7 @@ func TestClockInThePastWithTheSameName(t *testing.T) {
 		}
 		simulate.Pass(5 * time.Second)
 		if !whole(running(c)) {
-			t.Errorf("n1 holds %s", states(c.Nodes[0]))
+			t.Errorf("n1 has %s", states(c.Nodes[0]))
 		}
 	})
 }

@@ -127,7 +127,7 @@ func TestWarnExpiring(t *testing.T) {
 			"/front-proxy-ca.crt expires on 2036-11-28: renew", "API server expires on 2036-11-28: restart this node's daemon",
 		}
 		if len(got) != len(want) {
-			t.Fatalf("the authorities end: %q", got)
+			t.Fatalf("the CAs expire: %q", got)
 		}
 		for i := range want {
 			if !strings.Contains(got[i], want[i]) {

@@ -148,7 +148,7 @@ func TestSavedAddressesAreReplacedAtomically(t *testing.T) {
 			t.Errorf("saved %v: %v", cfg.savedNodeIPs(), err)
 		}
 		if text, err := os.ReadFile(old); err != nil || string(text) != "192.0.2.1\n" {
-			t.Errorf("the file of before has %q: %v", text, err)
+			t.Errorf("the earlier file has %q: %v", text, err)
 		}
 	}
 }

@@ -168,14 +168,14 @@ func TestControlTokens(t *testing.T) {
 	}
 	token, err := join.ParseToken(made.Token)
 	if err != nil || token.ID != made.ID || made.Address != "192.0.2.1:7443" {
-		t.Errorf("made %+v: %v", made.TokenInfo, err)
+		t.Errorf("created %+v: %v", made.TokenInfo, err)
 	}
 	list, err := d.Tokens(t.Context())
 	if err != nil || len(list) != 1 || list[0].Description != "for n2" || list[0].Rotated {
 		t.Errorf("tokens %+v: %v", list, err)
 	}
 	if limited, err := d.CreateToken(t.Context(), NewToken{Uses: 2}); err != nil || limited.MaxUses != 2 {
-		t.Errorf("made %+v: %v", limited.TokenInfo, err)
+		t.Errorf("created %+v: %v", limited.TokenInfo, err)
 	}
 	if err := d.RevokeToken(t.Context(), made.ID); err != nil {
 		t.Error(err)
@@ -268,7 +268,7 @@ func TestBackupGetsItsNameWithoutLinks(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadFile(name); err != nil || string(got) != "first" {
-		t.Errorf("it holds %q, %v", got, err)
+		t.Errorf("it contains %q, %v", got, err)
 	}
 }
 

@@ -24,7 +24,7 @@ func TestRaiseKubernetes(t *testing.T) {
 			t.Errorf("with a member that has 1.%d the next start serves 1.%d, want 1.%d: %v", c.other, a.member.Kubernetes, c.want, err)
 		}
 		if told := a.warnKubernetes(older, a.member) != ""; told != (c.want != older) {
-			t.Errorf("with a member that has 1.%d the user is told: %t", c.other, told)
+			t.Errorf("with a member that has 1.%d the user is warned: %t", c.other, told)
 		}
 	}
 	if kept, err := a.cfg.loadMembership(); err != nil || kept.Kubernetes != api.Minor() {

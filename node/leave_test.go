@@ -33,6 +33,6 @@ func TestRecreateNode(t *testing.T) {
 		t.Fatalf("nodes %v, %v", list, err)
 	}
 	if got := list.Items[0]; got.UID == "first" || got.Labels["disk"] != "ssd" || !got.Spec.Unschedulable {
-		t.Errorf("put back: %+v", got)
+		t.Errorf("restored: %+v", got)
 	}
 }

@@ -108,7 +108,7 @@ func TestNumberGivenTwice(t *testing.T) {
 		select {
 		case <-changed:
 		case <-time.After(10 * time.Second):
-			t.Fatalf("members are not told number %d: %+v", number, a.replica.agent.Members())
+			t.Fatalf("number %d is not announced to members: %+v", number, a.replica.agent.Members())
 		}
 	}
 }

@@ -63,10 +63,10 @@ func TestSendEnd(t *testing.T) {
 		}
 		got := manager.next()
 		if slices.Contains(got, "STOPPING=1") != c.stops || slices.Contains(got, "EXTEND_TIMEOUT_USEC=180000000") != c.stops {
-			t.Errorf("%s: told %q", c.name, got)
+			t.Errorf("%s: sent %q", c.name, got)
 		}
 		if !c.stops && (len(got) != 1 || !strings.HasPrefix(got[0], "STATUS=restarting in place: ")) {
-			t.Errorf("%s: told %q, want the status alone", c.name, got)
+			t.Errorf("%s: sent %q, want only the status", c.name, got)
 		}
 	}
 }

@@ -150,7 +150,7 @@ func TestResetTellsPodsApart(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !exists(earlier) || exists("/var/lib/kubelet/pods/ours") {
-		t.Errorf("the earlier pod's volume is there: %v; our pod's directory: %v", exists(earlier), exists("/var/lib/kubelet/pods/ours"))
+		t.Errorf("the earlier pod's volume exists: %v; our pod's directory: %v", exists(earlier), exists("/var/lib/kubelet/pods/ours"))
 	}
 }
 
@@ -216,10 +216,10 @@ func TestResetRemovesTheNode(t *testing.T) {
 		t.Errorf("deleted %q", missing)
 	}
 	if err := shim.Process.Signal(syscall.Signal(0)); err == nil {
-		t.Error("the shim lives")
+		t.Error("the shim is still running")
 	}
 	if _, err := netlink.LinkByName(standIn); err == nil {
-		t.Error("the stand-in interface is there")
+		t.Error("the stand-in interface exists")
 	}
 	if items, err = r.Leftovers(context.Background()); err != nil || len(items) > 0 {
 		t.Errorf("still listed, %v:\n%s", err, names(items))
@@ -239,7 +239,7 @@ func TestResetKeepsDataIfAsked(t *testing.T) {
 		"/var/lib/moot/store/1.sst": true, "/var/lib/moot/volumes/pvc-1/x": true, "/run/moot": false, "/var/lib/kubelet": false,
 	} {
 		if exists(path) != want {
-			t.Errorf("%s is there: %v", path, !want)
+			t.Errorf("%s exists: %v", path, !want)
 		}
 	}
 }

@@ -537,7 +537,7 @@ func TestProviderFails(t *testing.T) {
 		s := f.reconcile(10 + float64(i))
 		f.want("error", s.Error, "refresh: maintenance")
 		if len(s.Groups) != 1 {
-			t.Errorf("what was known before is gone: %+v", s)
+			t.Errorf("the earlier status is gone: %+v", s)
 		}
 	}
 	f.want("Events", f.recorded(), "ProviderFailed refresh: maintenance")

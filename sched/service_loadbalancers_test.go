@@ -49,7 +49,7 @@ func TestAddressesAreWrittenWhenTheyDiffer(t *testing.T) {
 	patch := writes(client)[0]
 	var sent struct{ Metadata patchMeta }
 	if err := json.Unmarshal(patch.GetPatch(), &sent); err != nil || sent.Metadata.ResourceVersion != "7" || patch.GetSubresource() != "status" {
-		t.Errorf("the patch would undo what another wrote meanwhile: %s, %v", patch.GetPatch(), err)
+		t.Errorf("the patch would undo a concurrent write: %s, %v", patch.GetPatch(), err)
 	}
 	b.reconcile(t.Context(), at(1), []loadbalancer.Assignment{{Service: got, Addresses: []string{"192.0.2.1", "192.0.2.2"}}})
 	if n := len(writes(client)); n != 1 {

@@ -231,11 +231,11 @@ func testCut(t *testing.T, c *Cluster) {
 	}
 	for _, p := range [][2]string{{"n1", "n3"}, {"n3", "n1"}, {"n2", "n3"}, {"n3", "n2"}} {
 		if reaches(t, c, p[0], p[1]) {
-			t.Errorf("%s reaches %s across the cut", p[0], p[1])
+			t.Errorf("%s reaches %s across the partition", p[0], p[1])
 		}
 	}
 	if !reaches(t, c, "n1", "n2") || !reaches(t, c, "n2", "n1") {
-		t.Error("the cut is wider than asked")
+		t.Error("the partition is wider than requested")
 	}
 	if err := c.Heal(t.Context()); err != nil {
 		t.Fatal(err)
@@ -246,10 +246,10 @@ func testCut(t *testing.T, c *Cluster) {
 		}
 	}
 	if err := c.Cut(t.Context(), []string{"n1"}, []string{"n1"}); err == nil {
-		t.Error("cut of a node from itself")
+		t.Error("partitioned a node from itself")
 	}
 	if err := c.Cut(t.Context(), []string{"n1"}, []string{"n7"}); err == nil {
-		t.Error("cut of a node that is not there")
+		t.Error("partitioned a node that does not exist")
 	}
 }
 
@@ -294,7 +294,7 @@ func testKill(t *testing.T, c *Cluster) {
 		t.Errorf("after kill: %+v", st)
 	}
 	if (process{PID: was.PID}).alive() {
-		t.Error("the daemon lives")
+		t.Error("the daemon is still running")
 	}
 	if err := c.Kill(t.Context(), "n1"); err == nil {
 		t.Error("second kill: no error")
@@ -396,7 +396,7 @@ func testCrash(t *testing.T, c *Cluster) {
 	}
 	for pid := range strings.FieldsSeq(string(pids)) {
 		if b, err := os.ReadFile("/proc/" + pid + "/cmdline"); err == nil && len(b) > 0 {
-			t.Errorf("process %s of the crashed node lives: %q", pid, b)
+			t.Errorf("process %s of the crashed node is still running: %q", pid, b)
 		}
 	}
 	if _, err := os.Stat(firstHierarchy(t).node(s.ID, "n3")); !errors.Is(err, os.ErrNotExist) {
@@ -416,7 +416,7 @@ func testCrash(t *testing.T, c *Cluster) {
 		t.Errorf("boot id %q, was %q", now, boot)
 	}
 	if !reaches(t, c, "n1", "n3") || reaches(t, c, "n2", "n3") {
-		t.Error("the cut did not outlive the crash")
+		t.Error("the partition did not survive the crash")
 	}
 	if err := c.Heal(t.Context()); err != nil {
 		t.Fatal(err)

@@ -96,7 +96,7 @@ func heard(t *testing.T, c *Cluster, node, word string) []string {
 		select {
 		case <-tick.C:
 		case <-t.Context().Done():
-			t.Fatalf("%s has not heard %q: %v", node, word, words)
+			t.Fatalf("%s has not received %q: %v", node, word, words)
 		}
 	}
 }
@@ -131,12 +131,12 @@ func testOneWay(t *testing.T, c *Cluster) {
 	say(t, c, "n2", n1, "kept")
 	heard(t, c, "n1", "kept")
 	if !reaches(t, c, "n1", "n3") || reaches(t, c, "n1", "n2") {
-		t.Error("the cut is not what was asked for")
+		t.Error("the partition is not as requested")
 	}
 	// The bridge preserves order, so the lost datagram would have arrived before this one.
 	say(t, c, "", n2, "last")
 	if words := heard(t, c, "n2", "last"); slices.Contains(words, "lost") {
-		t.Errorf("n2 heard %v", words)
+		t.Errorf("n2 received %v", words)
 	}
 	if err := c.Heal(t.Context()); err != nil {
 		t.Fatal(err)
@@ -166,7 +166,7 @@ func testOpenConnection(t *testing.T, c *Cluster) {
 		t.Fatal(err)
 	}
 	if b, err := io.ReadAll(conn); len(b) > 0 || err == nil {
-		t.Errorf("an answer across the cut: %q, %v", b, err)
+		t.Errorf("an answer across the partition: %q, %v", b, err)
 	}
 	if err := c.Heal(t.Context()); err != nil {
 		t.Fatal(err)

@@ -124,7 +124,7 @@ func TestChangesAddUp(t *testing.T) {
 		if i%7 == 0 {
 			b.poll(t, p)
 			if i > 0 && len(b.Moments) != 7 {
-				t.Fatalf("%d moments sent, want what is new: 7", len(b.Moments))
+				t.Fatalf("%d moments sent, want the 7 new ones", len(b.Moments))
 			}
 		}
 	}
@@ -242,7 +242,7 @@ func TestWriteFile(t *testing.T) {
 		t.Error("a title ends the script element that holds the record")
 	}
 	if strings.Count(string(text), ":root {") != 3 {
-		t.Error("a title was taken for a part of the page")
+		t.Error("a title was treated as markup")
 	}
 	for _, bad := range []string{dir, filepath.Join(dir, "absent", "out.html")} {
 		if err := WriteFile(bad, r); err == nil {
@@ -254,7 +254,7 @@ func TestWriteFile(t *testing.T) {
 		t.Error("a time that is no number was written")
 	}
 	if after, err := os.ReadFile(path); err != nil || string(after) != string(text) {
-		t.Errorf("the file of before is gone or changed: %v", err)
+		t.Errorf("the earlier file is gone or changed: %v", err)
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 {
 		t.Errorf("files are left behind: %v, %v", left, err)

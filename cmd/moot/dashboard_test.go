@@ -113,7 +113,7 @@ func TestDashboardFailsOver(t *testing.T) {
 	config := &rest.Config{Host: first.URL}
 	config.CAData = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: second.Certificate().Raw})
 	if other, _ := withFailover(&rest.Config{Host: "https://api.example.org:6443"}); other != nil {
-		t.Error("a name is taken for a member's address")
+		t.Error("a name is mistaken for a member's address")
 	}
 	config, chooser := withFailover(config)
 	client, err := rest.HTTPClientFor(config)

@@ -90,7 +90,7 @@ func TestRestartInPlace(t *testing.T) {
 	lastPrinted := runDaemonOfTest(t, "2")
 	want := []string{"READY=1", "STATUS=restarting in place", "READY=1", "STATUS=restarting in place", "READY=1", "STOPPING=1"}
 	if !slices.Equal(lastPrinted, want) {
-		t.Errorf("systemd was told %q, want %q", lastPrinted, want)
+		t.Errorf("systemd received %q, want %q", lastPrinted, want)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestRestartInPlace(t *testing.T) {
 func TestNoRestartWhenAskedToStop(t *testing.T) {
 	for range 5 {
 		if lastPrinted := runDaemonOfTest(t, "asked"); len(lastPrinted) != 2 {
-			t.Errorf("systemd was told %q, want one life", lastPrinted)
+			t.Errorf("systemd received %q, want a single run", lastPrinted)
 		}
 	}
 }

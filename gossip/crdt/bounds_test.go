@@ -64,10 +64,10 @@ func TestTimestampExceedsCurrentRecord(t *testing.T) {
 	a := Put(nil, []byte("k"), []byte("x"), Dot{1, 1}, 100, Change{})
 	b := Put(a, a.Key, []byte("y"), Dot{2, 1}, 5, Change{})
 	if b.Timestamp != 101 {
-		t.Errorf("a write over stamp 100 has stamp %d", b.Timestamp)
+		t.Errorf("a write over timestamp 100 has timestamp %d", b.Timestamp)
 	}
 	if c := Delete(b, a.Key, Dot{3, 1}, 7); c.Timestamp != 102 {
-		t.Errorf("a delete over stamp 101 has stamp %d", c.Timestamp)
+		t.Errorf("a delete over timestamp 101 has timestamp %d", c.Timestamp)
 	}
 }
 

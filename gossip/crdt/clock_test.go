@@ -37,19 +37,19 @@ func TestClock(t *testing.T) {
 		t.Errorf("observe a minute ahead: %v, want ErrDrift", err)
 	}
 	if c != before {
-		t.Errorf("a refused stamp moved the clock from %s to %s", before.High, c.High)
+		t.Errorf("a refused timestamp moved the clock from %s to %s", before.High, c.High)
 	}
 	if c, err = c.Observe(testTime, at(-time.Hour), 0); err != nil || c != before {
-		t.Errorf("an old stamp moved the clock to %s, %v", c.High, err)
+		t.Errorf("an old timestamp moved the clock to %s, %v", c.High, err)
 	}
 	if got := TimestampAt(time.Unix(-5, 0)); got != 0 {
-		t.Errorf("a time before 1970 has stamp %d", got)
+		t.Errorf("a time before 1970 has timestamp %d", got)
 	}
 }
 
 func TestTimestampTime(t *testing.T) {
 	if got := (TimestampAt(testTime) + 3).String(); got != "2026-07-01T12:00:00.000000Z+3" {
-		t.Errorf("stamp prints as %s", got)
+		t.Errorf("timestamp prints as %s", got)
 	}
 }
 

@@ -20,20 +20,20 @@ func TestRecall(t *testing.T) {
 			}
 			r, _, conflicts, err := Merge(recalled, changed)
 			if err != nil || r.UID == uid {
-				t.Errorf("%s held: %s came back: %s, %v", name, uid, r.Value, err)
+				t.Errorf("%s stored: %s came back: %s, %v", name, uid, r.Value, err)
 			}
 			if held != nil && (r.Deleted != held.Deleted || !bytes.Equal(r.Value, held.Value)) {
-				t.Errorf("%s held: %s became %s", name, held.Value, r.Value)
+				t.Errorf("%s stored: %s became %s", name, held.Value, r.Value)
 			}
 			if seen := r.Seen(); !seen.Includes(changed.Seen()) || held != nil && !seen.Includes(held.Seen()) || seen[forgottenDelete] != 0 {
-				t.Errorf("%s held: the outcome includes %v", name, seen)
+				t.Errorf("%s stored: the outcome includes %v", name, seen)
 			}
 			if len(conflicts) != 1 || conflicts[0].Rule != RuleDeleted {
-				t.Errorf("%s held: the change is not listed: %v", name, conflicts)
+				t.Errorf("%s stored: the change is not listed: %v", name, conflicts)
 			}
 			// A replica that still has the object deletes it.
 			if back, _, _, err := Merge(changed, r); err != nil || !bytes.Equal(back.Value, r.Value) {
-				t.Errorf("%s held: elsewhere it is %s, %v", name, back.Value, err)
+				t.Errorf("%s stored: elsewhere it is %s, %v", name, back.Value, err)
 			}
 		}
 	}

@@ -355,7 +355,7 @@ func (w *world) checkLaws() {
 			w.t.Error("not idempotent")
 		}
 		if x := w.join(ab, b); !bytes.Equal(w.bytes(x), w.bytes(ab)) {
-			w.t.Error("a join does not absorb what is in it")
+			w.t.Error("a join does not absorb its inputs")
 		}
 		left, right := w.bytes(w.join(ab, c)), w.bytes(w.join(a, w.join(b, c)))
 		if !bytes.Equal(left, right) {

@@ -141,7 +141,7 @@ func (s *script) command(words []string) {
 		p.held = Delete(p.held, []byte("k"), p.next(), s.now)
 	case "forget":
 		if !p.held.Deleted {
-			s.t.Fatalf("%s holds something", words[1])
+			s.t.Fatalf("%s is not empty", words[1])
 		}
 		p.held = nil
 	case "merge":

@@ -169,7 +169,7 @@ func (c *progressCheck) take(t *testing.T, r *pb.WatchResponse) {
 	case r.WatchId == -1:
 		for id, rev := range c.last {
 			if r.Header.Revision < max(rev, c.told[id]) {
-				t.Fatalf("progress of all is %d, watch %d has been told %d", r.Header.Revision, id, max(rev, c.told[id]))
+				t.Fatalf("progress of all is %d, watch %d has received %d", r.Header.Revision, id, max(rev, c.told[id]))
 			}
 		}
 		c.marks++

@@ -133,7 +133,7 @@ func (s *storm) fault() (undo func()) {
 	switch n := s.rnd.IntN(4); {
 	case n == 0 && s.parts: // two sides
 		side := c.nodes[:1+s.rnd.IntN(len(c.nodes)-1)]
-		s.t.Logf("%d of %d are cut off", len(side), len(c.nodes))
+		s.t.Logf("%d of %d are partitioned off", len(side), len(c.nodes))
 		for _, a := range side {
 			for _, b := range c.nodes[len(side):] {
 				c.net.set(a.name, b.name, true)

@@ -123,7 +123,7 @@ func TestCounter(t *testing.T) {
 	}
 	t.Logf("%d increments, %d unknown, the counter is at %d", done, unknown, value)
 	if value < done || value > done+unknown {
-		t.Errorf("the counter is at %d after %d acknowledged increments and %d of which nobody knows", value, done, unknown)
+		t.Errorf("the counter is at %d after %d acknowledged increments and %d with unknown outcome", value, done, unknown)
 	}
 	c.same(c.nodes...)
 }

@@ -34,13 +34,13 @@ func TestLeaderResumesAfterPause(t *testing.T) {
 	leader.h.mu.Unlock()
 	late := store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: []byte("/k"), Value: []byte("late")}}}
 	if _, err := leader.store.Local().Txn(t.Context(), late); !errors.Is(err, store.ErrFollower) {
-		t.Errorf("it writes before it has heard of anybody: %v", err)
+		t.Errorf("it writes before contact with any member: %v", err)
 	}
 	eventually(t, "the others go on", func() bool {
 		return !slices.ContainsFunc(others, func(n *node) bool { s := n.h.status(); return s.Leader == "" || s.Leader == leader.name })
 	})
 	if now := leader.h.status().Term; now != before {
-		t.Fatalf("it has begun a part of its own: term %s after %s", now, before)
+		t.Fatalf("it has forked the history: term %s after %s", now, before)
 	}
 	for _, n := range others {
 		c.net.set(leader.name, n.name, false)

@@ -38,7 +38,7 @@ func TestScale(t *testing.T) {
 		rows = append(rows, r.String())
 		t.Logf("\n%s\n%s", header, r)
 		if r.falseDead > 0 && n <= gossip.DefaultConfig().Mesh {
-			t.Errorf("%d nodes: %d times a live member was held dead", n, r.falseDead)
+			t.Errorf("%d nodes: %d times a live member was declared dead", n, r.falseDead)
 		}
 	}
 	t.Logf("\n%s", strings.Join(rows, "\n"))
@@ -215,7 +215,7 @@ func trouble(t *testing.T, c *simulate.Cluster, rng *rand.Rand, rounds int) int 
 					held[k] = dead
 					if dead {
 						wrong++
-						t.Logf("%v: %s holds %s dead; last off the network was %s", time.Since(began), o.Name, m.Name, n.Name)
+						t.Logf("%v: %s considers %s dead; last off the network was %s", time.Since(began), o.Name, m.Name, n.Name)
 					}
 				}
 			}

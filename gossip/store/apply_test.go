@@ -294,7 +294,7 @@ func TestDelayReply(t *testing.T) {
 	go write()
 	h := <-calls
 	if get(t, s, "/registry/pods/a", 0) != "x" || h.rev != s.Revision() {
-		t.Errorf("held at %d, store is at %d", h.rev, s.Revision())
+		t.Errorf("delayed at %d, store is at %d", h.rev, s.Revision())
 	}
 	put(t, s, "/registry/events/e", "memory is not held")
 	put(t, s, "/registry/ranges/r", "what stays here is not held")
@@ -315,7 +315,7 @@ func TestDelayReply(t *testing.T) {
 	<-calls
 	stop()
 	if err := <-answered; err != nil {
-		t.Errorf("held when the store closed: %v", err)
+		t.Errorf("delayed when the store closed: %v", err)
 	}
 	if len(calls) != 0 {
 		t.Errorf("%d calls too many", len(calls))

@@ -91,12 +91,12 @@ func (c *cluster) checkCovered() {
 		v := r.s.Vector()
 		r.s.view.Load().items.Ascend(func(it *item) bool {
 			if d := it.newest().dot; !v.Covers(d) {
-				c.t.Errorf("replica %d holds %s with %s, which nobody includes", r.id, it.key, r.dot(d))
+				c.t.Errorf("replica %d has %s with %s, which no version vector includes", r.id, it.key, r.dot(d))
 			}
 			return true
 		})
 		if len(r.s.Uncovered()) > 0 {
-			c.t.Errorf("replica %d has %v beyond what it includes", r.id, r.s.Uncovered())
+			c.t.Errorf("replica %d has %v beyond its version vector", r.id, r.s.Uncovered())
 		}
 	}
 }

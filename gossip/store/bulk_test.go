@@ -174,7 +174,7 @@ func checkBulkCrashed(t *testing.T, i int, cfg Config, fs *vfs.MemFS, frames []F
 		want += int64(len(f.Records))
 	}
 	if s.Vector().Includes(last.Vector) && s.Digest().Keys < want {
-		t.Errorf("crash %d: the vector covers everything and %d keys are there", i, s.Digest().Keys)
+		t.Errorf("crash %d: the version vector covers everything and %d keys exist", i, s.Digest().Keys)
 	}
 	for _, f := range frames {
 		if err := s.Apply(t.Context(), copies(f.Records), f.Vector); err != nil {
@@ -239,7 +239,7 @@ func TestBulkInterrupted(t *testing.T) {
 			again.FS = crashed
 			s, _ = start(t, again)
 			if n := s.Digest().Keys; n > 0 || len(s.Vector()) > 0 {
-				t.Errorf("%d keys of a batch that is not whole are there, %v is included", n, s.Vector())
+				t.Errorf("%d keys of an incomplete batch exist, %v is included", n, s.Vector())
 			}
 			checkBulkCrashed(t, 0, cfg, crashed.CrashClone(vfs.CrashCloneCfg{}), frames, 0)
 		})

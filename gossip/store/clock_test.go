@@ -57,7 +57,7 @@ func TestClockBeyondTheEnd(t *testing.T) {
 		set(time.Now())
 		after := put(t, s, "/registry/pods/b", "3")
 		if gap := crdt.Revision(after).Time().Sub(crdt.Revision(before).Time()); gap < 0 || gap > time.Minute {
-			t.Errorf("revisions went on %v later", gap)
+			t.Errorf("revisions continued %v later", gap)
 		}
 		stop()
 	}
@@ -77,7 +77,7 @@ func TestCeilingOfAWrongClock(t *testing.T) {
 		crashed.Dir = copyDir(t, cfg.Dir)
 		again, stopAgain := start(t, crashed)
 		if got := get(t, again, "/registry/pods/a", 0); got != "1" {
-			t.Errorf("%s: it holds %s", name, got)
+			t.Errorf("%s: it has %s", name, got)
 		}
 		if gap := time.Until(crdt.Revision(put(t, again, "/registry/pods/a", "2")).Time()); gap.Abs() > time.Minute {
 			t.Errorf("%s: revisions go on %v from now", name, gap)

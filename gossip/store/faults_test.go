@@ -313,7 +313,7 @@ func TestEventsAreBounded(t *testing.T) {
 			}
 		}
 		if len(there) > 105 {
-			t.Fatalf("%d events of 1000 bytes are there", len(there))
+			t.Fatalf("%d events of 1000 bytes are stored", len(there))
 		}
 	}
 	if len(there) < 80 || !there["/registry/events/default/0998"] {

@@ -179,7 +179,7 @@ func TestFollowerHasTheLeadersHistory(t *testing.T) {
 	defer w.Close()
 	done := unanswered(t, a, "/registry/pods/new", "1")
 	if got := get(t, a, "/registry/pods/new", 0); got != "<none>" {
-		t.Errorf("what nobody else has is seen: %s", got)
+		t.Errorf("an unreplicated write is visible: %s", got)
 	}
 	if _, err := b.Txn(t.Context(), Txn{Then: []Op{{Kind: OpPut, Key: []byte("/k"), Value: []byte("v")}}}); !errors.Is(err, ErrFollower) {
 		t.Errorf("a follower takes a write: %v", err)
@@ -218,7 +218,7 @@ func TestLeaderChanges(t *testing.T) {
 	lead(t, b, two, a, c)
 	bc := follow(t, b, c, two)
 	if bc.feed.Start().Snapshot {
-		t.Error("a follower that has all has to begin anew")
+		t.Error("a follower that is up to date has to start over")
 	}
 	bc.pull()
 	done = unanswered(t, b, "/registry/pods/next", "1")
@@ -231,11 +231,11 @@ func TestLeaderChanges(t *testing.T) {
 	}
 	ba := follow(t, b, a, two)
 	if s := ba.feed.Start(); !s.Snapshot || s.From == 0 {
-		t.Errorf("the old leader goes on from %+v", s)
+		t.Errorf("the old leader continues from %+v", s)
 	}
 	ba.pull()
 	if err := <-lost; !errors.Is(err, ErrUnknownOutcome) {
-		t.Errorf("the writer of what was lost is told %v", err)
+		t.Errorf("the writer of the lost change got %v", err)
 	}
 	same(t, a, b, c)
 }
@@ -457,7 +457,7 @@ func TestCompactedBeforeTheFork(t *testing.T) {
 		}
 	}
 	if !errors.Is(err, ErrIncomplete) {
-		t.Fatalf("a part of the state is taken for all of it: %v", err)
+		t.Fatalf("a partial snapshot is treated as complete: %v", err)
 	}
 	at := b.Position()
 	at.Terms = nil

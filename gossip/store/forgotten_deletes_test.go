@@ -25,7 +25,7 @@ func TestRemembered(t *testing.T) {
 	for range 3 {
 		write(Op{Kind: OpPut, Key: key, Value: []byte("a")})
 		if got := a.TombstoneVector(key); got != nil {
-			t.Errorf("of a key that holds something: %v", got)
+			t.Errorf("of a key that has a value: %v", got)
 		}
 		write(Op{Kind: OpDelete, Key: key})
 		a.SetStable(a.Vector()) // as with no peers

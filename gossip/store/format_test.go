@@ -47,7 +47,7 @@ func TestOpenFormat2(t *testing.T) {
 		}
 	}
 	if got := get(t, s, "/registry/configmaps/default/deleted", 0); got != "<none>" {
-		t.Errorf("what was deleted is back: %s", got)
+		t.Errorf("the deleted key is back: %s", got)
 	}
 	if got := get(t, s, "/registry/leases/kube-system/controller", 0); got == "<none>" {
 		t.Error("nobody holds the lease any more")

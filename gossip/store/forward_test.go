@@ -41,10 +41,10 @@ func TestOverdueLeader(t *testing.T) {
 		t.Errorf("a write: %v; the end of a lease: %v", err, revoked)
 	}
 	if now := s.Position().Revision; now != before {
-		t.Errorf("it went on from revision %d to %d", before, now)
+		t.Errorf("it advanced from revision %d to %d", before, now)
 	}
 	others.valid.Store(true)
 	if _, err := s.Local().Txn(t.Context(), put); err != nil {
-		t.Errorf("when it has heard of the others: %v", err)
+		t.Errorf("after contact with the others: %v", err)
 	}
 }

@@ -102,7 +102,7 @@ func (h *history) runTxn() {
 		h.t.Fatalf("txn %+v: %v", txn, err)
 	}
 	if res.Succeeded != holds {
-		h.t.Fatalf("txn %+v: guards hold: %v, want %v", txn, res.Succeeded, holds)
+		h.t.Fatalf("txn %+v: conditions succeeded: %v, want %v", txn, res.Succeeded, holds)
 	}
 	first := len(h.m.changes)
 	want := make([]OpResult, len(ops))

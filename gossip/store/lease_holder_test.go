@@ -115,7 +115,7 @@ func TestDeletedLeaseStaysDeleted(t *testing.T) {
 		r.watch.Close()
 		r.stop()
 		if n := onDisk(t, r.cfg); n != 0 {
-			t.Errorf("replica %d has %d leases on disk after the tombstone went", r.id, n)
+			t.Errorf("replica %d has %d leases on disk after the tombstone was removed", r.id, n)
 		}
 	}
 }
@@ -172,7 +172,7 @@ func TestOrphanIsSent(t *testing.T) {
 			for other.pull(a) {
 			}
 			if got := get(t, other.s, lockKey, 0); got != lockOf("one", 0) {
-				t.Errorf("the one that had not heard of the lease has %s", got)
+				t.Errorf("the replica that did not know the lease has %s", got)
 			}
 			c.settle()
 			c.check()
@@ -201,7 +201,7 @@ func TestRecoveredTombstones(t *testing.T) {
 	a.watch.Close()
 	a.stop()
 	if n := onDisk(t, a.cfg); n != 0 {
-		t.Errorf("%d leases are on disk after their tombstones went", n)
+		t.Errorf("%d leases are on disk after their tombstones were removed", n)
 	}
 }
 

@@ -74,7 +74,7 @@ func TestRolledBack(t *testing.T) {
 		t.Fatal("the origin is the same")
 	}
 	if got := get(t, a.s, "/registry/y", 0); got != "lost here" {
-		t.Errorf("what the peer had is %s", got)
+		t.Errorf("the peer's key is %s", got)
 	}
 	if v := a.s.Vector(); v[own] != 1<<40 || v[a.s.Origin()] == 0 {
 		t.Errorf("vector %v", v)
@@ -102,7 +102,7 @@ func TestRestoredDisk(t *testing.T) {
 				putMany(t, a.s, "/registry/lost/", lost)
 				a.settle()
 				if a.s.Origin() != own {
-					t.Error("a new store, or the same boot, is taken for a restored disk")
+					t.Error("a new store, or the same boot, is mistaken for a restored disk")
 				}
 				a.stop()
 				a.fs = before
@@ -146,7 +146,7 @@ func TestCopiedBackInPlace(t *testing.T) {
 	own := s.Origin()
 	put(t, s, "/registry/x/lost", "x")
 	if s.Origin() != own {
-		t.Error("a daemon that starts again is taken for a restored disk")
+		t.Error("a restarted daemon is mistaken for a restored disk")
 	}
 	stop()
 	if err := os.RemoveAll(filepath.Join(cfg.Dir, "log")); err != nil {
@@ -227,7 +227,7 @@ func TestConvergeWithRestoredDisks(t *testing.T) {
 			c.check()
 			for _, r := range c.replicas {
 				if len(r.s.Uncovered()) > 0 {
-					t.Errorf("replica %d has %v beyond what it includes", r.id, r.s.Uncovered())
+					t.Errorf("replica %d has %v beyond its version vector", r.id, r.s.Uncovered())
 				}
 			}
 		})

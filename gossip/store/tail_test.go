@@ -168,7 +168,7 @@ func TestDelay(t *testing.T) {
 	peer.pull(a)
 	tail.Acked(peer.s.Vector())
 	if f, delay, err = tail.poll(); err != nil || len(f.Records) != 0 || delay != 0 {
-		t.Fatalf("a frame of what the peer has: %+v, %v, %v", f, delay, err)
+		t.Fatalf("a frame of changes that the peer has: %+v, %v, %v", f, delay, err)
 	}
 	put(t, a.s, "/registry/pods/a", "2")
 	b.pull(a)

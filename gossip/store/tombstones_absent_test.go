@@ -34,7 +34,7 @@ func TestTombstonesWaitForAbsentMembers(t *testing.T) {
 	for b.pull(a) {
 	}
 	if got := get(t, b.s, "/registry/x/before", 0); got != "<none>" {
-		t.Errorf("what was deleted is %s for the one that was away", got)
+		t.Errorf("the deleted key is %s on the replica that was away", got)
 	}
 	a.s.SetAway(NobodyAway)
 	a.forget(0)

@@ -123,10 +123,10 @@ func TestForgottenStaysDeleted(t *testing.T) {
 	}
 	a.drain()
 	if got := get(t, a.s, "/registry/x/0", 0); got != "<none>" {
-		t.Errorf("what was deleted is back: %s", got)
+		t.Errorf("the deleted key is back: %s", got)
 	}
 	if got := get(t, a.s, "/registry/z", 0); got != "there" {
-		t.Errorf("what was new is %s", got)
+		t.Errorf("the new key is %s", got)
 	}
 }
 
@@ -267,6 +267,6 @@ func TestForgottenIsOutOfHistory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := get(t, b.s, "/registry/x", 0); got != "<none>" {
-		t.Errorf("what was deleted is %s for one that includes %s", got, b.vector(b.s.Vector()))
+		t.Errorf("the deleted key is %s on a replica that includes %s", got, b.vector(b.s.Vector()))
 	}
 }

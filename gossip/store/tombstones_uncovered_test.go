@@ -53,7 +53,7 @@ func TestUncovered(t *testing.T) {
 	b.partOf(a, 10)
 	for range 2 {
 		if got := b.s.Uncovered(); len(got) != 1 || got[own] != 10 || b.s.Vector()[own] != 0 {
-			t.Errorf("beyond what it includes, %v, are %v, want 10", b.s.Vector(), got)
+			t.Errorf("beyond its version vector %v are %v, want 10", b.s.Vector(), got)
 		}
 		b.reopen(false)
 	}
@@ -161,7 +161,7 @@ func TestLocalKeysAreNotUncovered(t *testing.T) {
 	stop()
 	s, _ = start(t, cfg)
 	if got := s.Uncovered(); len(got) > 0 {
-		t.Errorf("beyond what is included are %v", got)
+		t.Errorf("beyond the version vector are %v", got)
 	}
 }
 
@@ -195,7 +195,7 @@ func TestUncoveredUnderAnotherDot(t *testing.T) {
 	b.reopen(false)
 	for _, r := range []*replica{b, d} {
 		if got := r.s.Uncovered()[own]; got != seq+1 {
-			t.Errorf("replica %d has changes up to %d beyond what it includes, want %d", r.id, got, seq+1)
+			t.Errorf("replica %d has changes up to %d beyond its version vector, want %d", r.id, got, seq+1)
 		}
 	}
 }

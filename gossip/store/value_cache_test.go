@@ -35,28 +35,28 @@ func TestValueCache(t *testing.T) {
 		for rev := range int64(1000) {
 			add(rev+2, 1000)
 			if _, ok := c.get(1); !ok {
-				t.Fatalf("what is read all the time is gone after %d others", rev)
+				t.Fatalf("a constantly read value is evicted after %d others", rev)
 			}
 			if _, size := c.size(); size > c.limit {
-				t.Fatalf("%d bytes are held, %d are allowed", size, c.limit)
+				t.Fatalf("%d bytes are cached, %d are allowed", size, c.limit)
 			}
 		}
 		if _, ok := c.get(2); ok {
-			t.Error("what nobody reads stays")
+			t.Error("an unread value stays cached")
 		}
 		add(5000, 60_000)
 		if _, ok := c.get(5000); ok {
-			t.Error("a value that is larger than a generation is held")
+			t.Error("a value that is larger than a generation is cached")
 		}
 		for range 5 {
 			pass(cachedFor - time.Second)
 			if _, ok := c.get(1); !ok {
-				t.Fatal("what is read now and then is gone")
+				t.Fatal("an occasionally read value is evicted")
 			}
 		}
 		pass(2*cachedFor + time.Second)
 		if n, _ := c.size(); n > 0 || c.timer != nil {
-			t.Errorf("%d values are held by an idle store", n)
+			t.Errorf("%d values are cached by an idle store", n)
 		}
 	})
 }

@@ -264,7 +264,7 @@ func readInOrder(t *testing.T, s *Store, seed, n int) {
 	for b := range w.Events() {
 		for _, e := range b.Events {
 			if e.KV.ModRevision <= told || e.KV.ModRevision > b.Revision {
-				t.Errorf("event at %d in a batch to %d, told of all to %d", e.KV.ModRevision, b.Revision, told)
+				t.Errorf("event at %d in a batch to %d, after progress to %d", e.KV.ModRevision, b.Revision, told)
 			}
 			if version >= 0 && e.KV.Version != version+1 {
 				t.Errorf("version %d after %d", e.KV.Version, version)

@@ -42,7 +42,7 @@ func TestFork(t *testing.T) {
 		}
 	}
 	if !TookOver(left, common) || TookOver(common, left) || TookOver(left, right) || TookOver(common, common) {
-		t.Error("a term took over from one of its own history or of another part")
+		t.Error("a term took over from a term of its own history or of another side")
 	}
 }
 
@@ -60,7 +60,7 @@ func TestHolds(t *testing.T) {
 		"not yet there":              {at(99, 1), false},
 	} {
 		if got := l.Holds(c.revision, at(40, 1)); got != c.want {
-			t.Errorf("%s: held %v, want %v", name, got, c.want)
+			t.Errorf("%s: contained %v, want %v", name, got, c.want)
 		}
 	}
 }

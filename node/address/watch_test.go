@@ -131,7 +131,7 @@ func TestStandInHoldsTheAddressUntilAnInterfaceHasIt(t *testing.T) {
 		}
 	}
 	if !has(t, ip) {
-		t.Error("the address went with the stand-in")
+		t.Error("the address was removed with the stand-in")
 	}
 	cancel()
 	if err := <-done; err != nil {

@@ -113,14 +113,14 @@ func TestDamageIsNoticed(t *testing.T) {
 			continue
 		}
 		if _, err := Verify(bytes.NewReader(data[:n])); err == nil {
-			t.Fatalf("cut to %d of %d bytes: taken for whole", n, len(data))
+			t.Fatalf("truncated to %d of %d bytes: accepted as complete", n, len(data))
 		} else if n > len(magic) && !errors.Is(err, ErrDamaged) {
-			t.Fatalf("cut to %d bytes: %v", n, err)
+			t.Fatalf("truncated to %d bytes: %v", n, err)
 		}
 		spoiled := bytes.Clone(data)
 		spoiled[n] ^= 0x10
 		if content, err := readAll(spoiled); err == nil && !slices.Equal(content, entries) { // zstd ignores one bit
-			t.Fatalf("byte %d changed: taken for whole, with other content", n)
+			t.Fatalf("byte %d changed: accepted as intact, with other content", n)
 		}
 	}
 	if _, err := Verify(bytes.NewReader(append(bytes.Clone(data), "more"...))); !errors.Is(err, ErrDamaged) {

@@ -279,7 +279,7 @@ func TestPickResolver(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := os.ReadFile(path); err != nil || string(got) != "nameserver 10.43.0.10\n" {
-			t.Errorf("made for pods of %s: %q, %v", of, got, err)
+			t.Errorf("generated for pods of %s: %q, %v", of, got, err)
 		}
 	}
 }

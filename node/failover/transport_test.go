@@ -180,7 +180,7 @@ func TestRequestsGoToTheFirstThatAnswers(t *testing.T) {
 			c.wantAnswer(config, tt.from, "one")
 			c.wantAnswer(config, tt.from, "two")
 			if !slices.Equal(*told, tt.told) {
-				t.Errorf("told of %v, want %v", *told, tt.told)
+				t.Errorf("notified of %v, want %v", *told, tt.told)
 			}
 		})
 	}
@@ -199,7 +199,7 @@ func TestServerDiesBetweenRequests(t *testing.T) {
 	n1.Close()
 	c.wantAnswer(config, "n2", "two")
 	if !slices.Equal(*told, []netip.AddrPort{n2.addr}) || len(n2.requests()) != 1 {
-		t.Errorf("told of %v, n2 got %q", *told, n2.requests())
+		t.Errorf("notified of %v, n2 got %q", *told, n2.requests())
 	}
 }
 
@@ -214,7 +214,7 @@ func TestNoServerAnswers(t *testing.T) {
 		}
 	}
 	if len(*told) > 0 {
-		t.Errorf("told of %v", *told)
+		t.Errorf("notified of %v", *told)
 	}
 }
 

@@ -93,7 +93,7 @@ func startPodIn(t *testing.T, root string) realPod {
 	t.Helper()
 	dir, err := os.MkdirTemp(root, "fence-test-") //nolint:usetesting // it is a cgroup
 	if err != nil {
-		t.Skipf("cannot make a cgroup: %v", err)
+		t.Skipf("cannot create a cgroup: %v", err)
 	}
 	container := filepath.Join(dir, "container")
 	t.Cleanup(func() {

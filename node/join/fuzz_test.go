@@ -66,7 +66,7 @@ func FuzzServe(f *testing.F) {
 		_ = client.Close()
 		<-done
 		if err == nil && a.Grant != nil {
-			t.Error("a stranger was let in")
+			t.Error("a stranger was admitted")
 		}
 	})
 }

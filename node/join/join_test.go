@@ -109,7 +109,7 @@ func wantNoSecrets(t *testing.T, m *member, token Token) {
 		}
 		for _, kv := range result.KVs {
 			if strings.Contains(string(kv.Value), secret) {
-				t.Errorf("%s holds a secret", kv.Key)
+				t.Errorf("%s contains a secret", kv.Key)
 			}
 		}
 	}

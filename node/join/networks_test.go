@@ -32,7 +32,7 @@ func TestNetworks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s.ClusterCIDR.First != netip.MustParsePrefix("10.42.0.0/16") || s.ClusterCIDR.Second.IsValid() {
-		t.Errorf("settings of before: %+v", s)
+		t.Errorf("earlier settings: %+v", s)
 	}
 	both, _ := ParseNetworks("10.42.0.0/16,fd42::/48")
 	other, _ := ParseNetworks("10.43.0.0/16,fd42::/112")

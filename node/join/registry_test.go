@@ -191,7 +191,7 @@ func TestToken(t *testing.T) {
 		if err == nil {
 			t.Errorf("%s: accepted", name)
 		} else if strings.Contains(err.Error(), string(token.Secret)[:8]) {
-			t.Errorf("%s: the error holds the secret: %v", name, err)
+			t.Errorf("%s: the error contains the secret: %v", name, err)
 		}
 	}
 }

@@ -117,7 +117,7 @@ func TestDirCheck(t *testing.T) {
 	cfg.RootDir = filepath.Join(t.TempDir(), strings.Repeat("d", 100))
 	err := Fatal(checkDirs(&cfg))
 	if err == nil || !strings.Contains(err.Error(), cfg.PodLogsDir) || !strings.Contains(err.Error(), "too deep") {
-		t.Fatalf("found %v, want a directory that cannot be made and one that is too deep", err)
+		t.Fatalf("found %v, want a directory that cannot be created and one that is too deep", err)
 	}
 	if left, err := filepath.Glob(filepath.Join(cfg.RootDir, ".moot-probe-*")); err != nil || len(left) > 0 {
 		t.Errorf("probes left behind: %v, %v", left, err)
@@ -142,7 +142,7 @@ func TestKmsg(t *testing.T) {
 		t.Fatal(err)
 	}
 	if seen, err := ensureKmsg(present); err != nil || !seen {
-		t.Errorf("a log that is there: %v, %v", seen, err)
+		t.Errorf("an existing log: %v, %v", seen, err)
 	}
 	if _, err := ensureKmsg(filepath.Join(present, "x")); err == nil {
 		t.Error("a path that cannot be is taken")
@@ -202,7 +202,7 @@ func TestSeveredClient(t *testing.T) {
 	}
 	severed.Store(true)
 	if err := get(); !errors.Is(err, errSevered) {
-		t.Fatalf("request after the cut: %v", err)
+		t.Fatalf("request after the disconnect: %v", err)
 	}
 }
 

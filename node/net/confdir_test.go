@@ -114,6 +114,6 @@ func TestReserveConflist(t *testing.T) {
 		t.Fatal(err)
 	}
 	if data, err := os.ReadFile(cfg.CNIConfFile); string(data) != "known" {
-		t.Errorf("a configuration that is there became %s, %v", data, err)
+		t.Errorf("an existing configuration became %s, %v", data, err)
 	}
 }

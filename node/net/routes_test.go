@@ -141,6 +141,6 @@ func TestGatewayInKernel(t *testing.T) {
 		t.Fatalf("mtu %d, %v, want 1400", mtu, err)
 	}
 	if _, err := mtuOf(addr("10.9.9.9")); err == nil {
-		t.Error("an address nobody has got an MTU")
+		t.Error("an unassigned address got an MTU")
 	}
 }

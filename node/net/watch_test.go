@@ -37,7 +37,7 @@ func TestWatchRoutes(t *testing.T) {
 			heard = true
 		case <-time.After(50 * time.Millisecond): // it may not listen yet
 		case <-deadline:
-			t.Fatal("nothing heard")
+			t.Fatal("no notification")
 		}
 	}
 	cancel()

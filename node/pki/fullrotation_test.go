@@ -101,7 +101,7 @@ func TestFullRotations(t *testing.T) {
 		serving := filepath.Join(dir, "apiserver.crt")
 		put(t, serving, blocks(must(os.ReadFile(serving)), certBlock)[0]) // as an older version issues it
 		if got := first.accepts(restart(t, dir)); (got == "server") != (round <= maxCrossSigned) {
-			t.Errorf("after rotation %d a program with the first authority accepts %q", round, got)
+			t.Errorf("after rotation %d a client with the first CA accepts %q", round, got)
 		}
 	}
 }

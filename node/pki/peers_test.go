@@ -190,7 +190,7 @@ func TestStages(t *testing.T) {
 		t.Errorf("gossip keys were not replaced: %v", err)
 	}
 	if pin, err := i.Pin(); err != nil || pin == oldPin {
-		t.Errorf("the authority was not replaced: %v", err)
+		t.Errorf("the CA was not replaced: %v", err)
 	}
 	if again := ensure(t, firstDir, testParams(), testTime()); again.Cluster != first.Cluster || len(again.Issued) != 0 {
 		t.Errorf("cluster %s became %s; issued %v", first.Cluster, again.Cluster, again.Issued)
@@ -218,7 +218,7 @@ func TestStages(t *testing.T) {
 	}
 	late := identity(t, ensure(t, lateDir, testParams(), testTime()))
 	if trusts(t, i, late) {
-		t.Error("a certificate of the old authority is still trusted")
+		t.Error("a certificate of the old CA is still trusted")
 	}
 	now, err := Export(firstDir)
 	if err != nil {

@@ -72,7 +72,7 @@ func TestServingCertificatesCoverEveryName(t *testing.T) {
 		}
 	}
 	if err := verify(t, api, b.CA.Cert, "other.example.org", x509.ExtKeyUsageServerAuth, testTime()); err == nil {
-		t.Error("API server's certificate holds for a name it was not given")
+		t.Error("API server's certificate is valid for a name it was not given")
 	}
 	if err := verify(t, api, b.CA.Cert, "", x509.ExtKeyUsageClientAuth, testTime()); err == nil {
 		t.Error("API server's serving certificate is good as a client's")
@@ -164,7 +164,7 @@ func TestReissue(t *testing.T) {
 				t.Errorf("issued %v, want %s because %s", second.Issued, tt.file, tt.why)
 			}
 			if !ca.Equal(readCert(t, second.CA.Cert)) {
-				t.Error("the authority changed")
+				t.Error("the CA changed")
 			}
 			if third := ensure(t, dir, p, now); len(third.Issued) != 0 {
 				t.Errorf("issued once more: %v", third.Issued)
@@ -199,7 +199,7 @@ func TestCAExpires(t *testing.T) {
 	late := testTime().Add(caLifetime - 24*time.Hour)
 	b := ensure(t, dir, testParams(), late)
 	if api, ca := readCert(t, b.APIServer.Cert), readCert(t, b.CA.Cert); api.NotAfter.After(ca.NotAfter) {
-		t.Errorf("certificate ends %s, after its authority", api.NotAfter)
+		t.Errorf("certificate expires %s, after its CA", api.NotAfter)
 	}
 	if b = ensure(t, dir, testParams(), late); len(b.Issued) != 0 {
 		t.Errorf("issued again: %v", b.Issued)

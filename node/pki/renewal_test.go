@@ -99,12 +99,12 @@ func TestCAIsRenewedWithItsKey(t *testing.T) {
 	}
 	ensure(t, dir, testParams(), late)
 	if ends := readCert(t, b.CA.Cert).NotAfter; !ends.Equal(late.Add(caLifetime)) {
-		t.Errorf("the new certificate of the authority ends on %s", ends)
+		t.Errorf("the new CA certificate expires on %s", ends)
 	}
 	for _, server := range []*x509.Certificate{issued, readCert(t, b.APIServer.Cert)} {
 		for _, ca := range []string{old, b.CA.Cert} {
 			if err := verify(t, server, ca, "n1", x509.ExtKeyUsageServerAuth, late); err != nil {
-				t.Errorf("a server's certificate until %s, the authority of %s: %v", server.NotAfter, ca, err)
+				t.Errorf("a server's certificate until %s, the CA of %s: %v", server.NotAfter, ca, err)
 			}
 		}
 	}
@@ -134,6 +134,6 @@ func TestRenewalDue(t *testing.T) {
 	}
 	ensure(t, dir, testParams(), last)
 	if RenewalDue(dir, last.Add(time.Hour)) {
-		t.Error("due again, though certificates cannot last longer than their authority")
+		t.Error("due again, though certificates cannot last longer than their CA")
 	}
 }

@@ -115,7 +115,7 @@ func TestNothingIsDeletedThroughMounts(t *testing.T) {
 		t.Errorf("with mounts: %v, want an error that names them", err)
 	}
 	if exists(ours) || !exists(photo) {
-		t.Errorf("our file is there: %v; that in the mount: %v", exists(ours), exists(photo))
+		t.Errorf("our file exists: %v; the file in the mount: %v", exists(ours), exists(photo))
 	}
 	if err := unmount(t.Context(), data, All); err != nil {
 		t.Fatal(err)
@@ -126,7 +126,7 @@ func TestNothingIsDeletedThroughMounts(t *testing.T) {
 		}
 	}
 	if exists(data) || !exists(photo) || !exists(linked) {
-		t.Errorf("data directory is there: %v; what was mounted in it: %v; what was linked: %v", exists(data), exists(photo), exists(linked))
+		t.Errorf("data directory exists: %v; the mounted file: %v; the linked file: %v", exists(data), exists(photo), exists(linked))
 	}
 }
 
@@ -139,7 +139,7 @@ func TestOthersFilesInTheDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !exists(theirs) || exists(ours) {
-		t.Errorf("theirs is there: %v, ours: %v", exists(theirs), exists(ours))
+		t.Errorf("theirs exists: %v, ours: %v", exists(theirs), exists(ours))
 	}
 }
 
@@ -211,7 +211,7 @@ func TestWhatWasThereStays(t *testing.T) {
 	}
 	for path, want := range map[string]bool{profile: true, bridge: true, later: true, ours: false, log: false, logs: false, etc: false} {
 		if exists(path) != want {
-			t.Errorf("%s is there: %v, want %v", path, !want, want)
+			t.Errorf("%s exists: %v, want %v", path, !want, want)
 		}
 	}
 	if left := list(); len(left) > 0 {
@@ -254,7 +254,7 @@ func TestEndProcesses(t *testing.T) {
 	}
 	for _, p := range append(tree, root) {
 		if p.alive() {
-			t.Errorf("%q lives", p.Args)
+			t.Errorf("%q is still running", p.Args)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func TestExternal(t *testing.T) {
 	saveImage(t, filepath.Join(cfg.PreloadDir(), "app.tar.gz"), "app:1", appImage(t))
 	must(t, e.Prepare(ctx, cfg))
 	if got := LinkedRuntime(cfg.SocketPath()); got != e.Socket {
-		t.Errorf("the node's socket leads to %q, want %s", got, e.Socket)
+		t.Errorf("the node's socket links to %q, want %s", got, e.Socket)
 	}
 	images, err := List(ctx, cfg.SocketPath())
 	must(t, err)

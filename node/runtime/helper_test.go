@@ -79,7 +79,7 @@ func TestRemoveUnusedHelpers(t *testing.T) {
 	must(t, removeUnusedHelpers(current, run, proc))
 	for path, want := range map[string]bool{current: true, running: true, recorded: true, unused: false} {
 		if _, err := os.Stat(path); (err == nil) != want {
-			t.Errorf("%s is there: %v, want %v", path, err == nil, want)
+			t.Errorf("%s exists: %v, want %v", path, err == nil, want)
 		}
 	}
 }

@@ -100,7 +100,7 @@ func TestDeleteFollowsNoLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := p.Provision(ctx, options()); err == nil {
-		t.Error("a link was taken for the volume's directory")
+		t.Error("a link was mistaken for the volume's directory")
 	}
 	if err := p.Delete(ctx, pv); err != nil {
 		t.Fatal(err)

@@ -157,7 +157,7 @@ func TestGroups(t *testing.T) {
 		t.Errorf("machines %+v", g.Instances)
 	}
 	if g.Template == nil || g.Template.Status.Allocatable.Cpu().String() != "4" {
-		t.Errorf("the node that there is shows what a new one is like: %+v", g.Template)
+		t.Errorf("the existing node is the template for a new one: %+v", g.Template)
 	}
 }
 

@@ -213,7 +213,7 @@ func TestMembersAreLearned(t *testing.T) {
 	}
 	before := w.reader
 	if err := w.Switch(t.Context(), &rest.Config{Host: server.URL + "/absent"}); err == nil || w.reader != before {
-		t.Errorf("it goes on with a configuration that leads nowhere: %v", err)
+		t.Errorf("it continues with an unusable configuration: %v", err)
 	}
 	if err := w.Switch(t.Context(), &rest.Config{Host: server.URL}); err != nil || w.reader == before {
 		t.Errorf("it does not take another configuration: %v", err)

@@ -66,11 +66,11 @@ func TestKilled(t *testing.T) {
 				t.Error(err)
 			}
 			if n := len(l.reserved()); i == 0 && n != 2 {
-				t.Errorf("%d addresses held after DEL, want 2", n)
+				t.Errorf("%d addresses allocated after DEL, want 2", n)
 			}
 		}
 	}
-	t.Logf("%d of %d were killed before the end, %d times addresses were held then", killed, tries, partly)
+	t.Logf("%d of %d were killed before the end, %d times with addresses allocated", killed, tries, partly)
 	if killed == 0 || partly == 0 {
 		t.Error("the plugin was never killed midway")
 	}
@@ -89,7 +89,7 @@ func TestKilled(t *testing.T) {
 		}
 	}
 	if reserved := l.reserved(); len(reserved) != 4 {
-		t.Errorf("held after collection: %q, want two addresses of %s and of %s", reserved, warm, late)
+		t.Errorf("allocated after collection: %q, want two addresses of %s and of %s", reserved, warm, late)
 	}
 	if links := l.sh("ip -n %s -o link show type veth", l.node); strings.Count(links, "\n") != 3 {
 		t.Errorf("interfaces after collection, want the wire, %s and %s:\n%s", host.InterfaceName(warm, "eth0"), host.InterfaceName(late, "eth0"), links)

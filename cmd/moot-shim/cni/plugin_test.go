@@ -427,10 +427,10 @@ func TestConcurrentAdds(t *testing.T) {
 		}
 	}
 	if got := len(l.reserved()); got != 2*pods {
-		t.Errorf("%d addresses held, want %d", got, 2*pods)
+		t.Errorf("%d addresses allocated, want %d", got, 2*pods)
 	}
 	if _, err := l.call("ADD", l.node+"-0", l.config); err == nil {
-		t.Error("a second add of one container went through")
+		t.Error("a second add of one container succeeded")
 	}
 	// GC removes the attachments that the runtime does not list, and keeps the others.
 	keep := l.node + "-3"
@@ -439,7 +439,7 @@ func TestConcurrentAdds(t *testing.T) {
 		t.Error(err)
 	}
 	if got := len(l.reserved()); got != 2 {
-		t.Errorf("%d addresses held after collection, want 2", got)
+		t.Errorf("%d addresses allocated after collection, want 2", got)
 	}
 	rules := l.sh("ip netns exec %s nft list ruleset", l.node)
 	if !strings.Contains(rules, keep) || strings.Contains(rules, l.node+"-4\"") {

@@ -99,7 +99,7 @@ func TestLongPartition(t *testing.T) {
 		m.await("one part again", func() bool { return m.united(m.Nodes) })
 		for name, there := range map[string]bool{"old-0": false, "old-1": false, "old-2": true, "old-3": true, "new-n1": true, "new-n3": true} {
 			if m.has(n2, name) != there {
-				t.Errorf("%s is there: %v, want %v", name, !there, there)
+				t.Errorf("%s exists: %v, want %v", name, !there, there)
 			}
 		}
 		m.await("deletes that all have seen are forgotten", func() bool {

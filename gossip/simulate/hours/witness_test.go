@@ -57,7 +57,7 @@ func TestSilentVoter(t *testing.T) {
 				defer cancel()
 				op := store.Op{Kind: store.OpPut, Key: []byte(objectsFrom + "it"), Value: []byte(`{}`)}
 				if _, err := m.of(m.Nodes[0]).Txn(ctx, store.Txn{Then: []store.Op{op}}); err == nil {
-					t.Error("a write that nobody else has is answered")
+					t.Error("a write without a second copy is acknowledged")
 				}
 			})
 		})

@@ -201,7 +201,7 @@ func TestNeighboursFindAddresses(t *testing.T) {
 			select {
 			case heard = <-l.heard: // ARP says each twice
 			case <-deadline:
-				t.Fatalf("not heard that another machine announces %s", a)
+				t.Fatalf("did not notice that another machine announces %s", a)
 			}
 		}
 	}

@@ -28,7 +28,7 @@ func TestSchedule(t *testing.T) {
 	chosen := func(node, from string) map[netip.Addr]choice { return map[netip.Addr]choice{a: {node, from}} }
 
 	if added, removed := s.follow("n1", chosen("n1", "n1 n2"), start); len(added) != 1 || len(removed) != 0 {
-		t.Errorf("came %v, went %v", added, removed)
+		t.Errorf("added %v, removed %v", added, removed)
 	}
 	check("new", run(0, 10*time.Second), "[0 0.1 1 2 4]")
 	s.follow("n1", chosen("n1", "n1 n2"), start.Add(10*time.Second))
@@ -47,7 +47,7 @@ func TestSchedule(t *testing.T) {
 	check("again and again", run(150*time.Second, 150*time.Second+time.Minute), "[150]")
 
 	if added, removed := s.follow("n1", chosen("n2", "n1 n2 n3"), start.Add(time.Hour)); len(added) != 0 || len(removed) != 1 {
-		t.Errorf("came %v, went %v", added, removed)
+		t.Errorf("added %v, removed %v", added, removed)
 	}
 	s.contest(a, start.Add(time.Hour))
 	check("gone", run(time.Hour, time.Hour+time.Minute), "[]")

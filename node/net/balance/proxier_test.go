@@ -152,7 +152,7 @@ func TestSetServingIsRetried(t *testing.T) {
 		t.Error("not tried again")
 	}
 	if got := text(k.frontends); got != "TCP 10.43.0.9:80: 2" {
-		t.Errorf("it leads to\n%s", got)
+		t.Errorf("it forwards to\n%s", got)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestOldestServiceGetsASharedAddress(t *testing.T) {
 	p.OnServiceDelete(older)
 	step(t, p)
 	if got := owner(); got != "shop/younger:younger" {
-		t.Errorf("%s has the address after the older went", got)
+		t.Errorf("%s has the address after the older Service was removed", got)
 	}
 	// The name is taken again by a younger one.
 	p.OnServiceAdd(at("older", "o2", 0))

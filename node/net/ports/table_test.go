@@ -100,7 +100,7 @@ func TestPortsOfServersThatRestart(t *testing.T) {
 	table.start = now
 	step(time.Second, false, "the machine has just started")
 	if have := table.sync(now, map[loadbalancer.Port]use{p: reserved}, p.String()); len(have) != 1 {
-		t.Error("what was reserved before the machine's restart is not any more")
+		t.Error("a reservation from before the reboot is lost")
 	}
 	table.never = []loadbalancer.Port{p}
 	step(time.Hour, false, "it is the daemon's own")

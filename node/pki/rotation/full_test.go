@@ -104,7 +104,7 @@ func TestFullRotation(t *testing.T) {
 		t.Errorf("in the end: %+v", s)
 	}
 	if rec, _, err := c.runners["n1"].read(t.Context()); err != nil || rec.Full.Sealed != nil {
-		t.Errorf("the record still holds the keys: %v", err)
+		t.Errorf("the record still contains the keys: %v", err)
 	}
 
 	if _, err := c.runners["n1"].Start(t.Context()); err != nil {

@@ -204,7 +204,7 @@ func (c *replicas) wantNewKeysAlone() {
 		}
 	}
 	if len(pins) != 1 {
-		c.t.Errorf("%d authorities are in use", len(pins))
+		c.t.Errorf("%d CAs are in use", len(pins))
 	}
 }
 

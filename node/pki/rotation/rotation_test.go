@@ -207,7 +207,7 @@ func TestRotation(t *testing.T) {
 	}
 	for pin, n := range c.pins() {
 		if n != 3 || old[pin] != 0 {
-			t.Errorf("%d members show authority %s, before %v", n, pin, old)
+			t.Errorf("%d members present CA %s, before %v", n, pin, old)
 		}
 	}
 	for name, i := range c.ids {
@@ -217,7 +217,7 @@ func TestRotation(t *testing.T) {
 	}
 	rec, _, err := c.runners["n1"].read(t.Context())
 	if err != nil || rec.Sealed != nil {
-		t.Errorf("the record still holds the keys: %v", err)
+		t.Errorf("the record still contains the keys: %v", err)
 	}
 	// And again.
 	if s, err := c.runners["n1"].Start(t.Context()); err != nil || s.Stage != StageTrust || len(s.Waiting) != 3 {

@@ -160,7 +160,7 @@ func TestLoadBalancer(t *testing.T) {
 	p, owner := sample(t, nil)
 	web := service("web")
 	if _, exists, err := p.GetLoadBalancer(t.Context(), cluster, web); err != nil || exists {
-		t.Fatalf("before it is made: exists %v, %v", exists, err)
+		t.Fatalf("before it is created: exists %v, %v", exists, err)
 	}
 	nodes := []*corev1.Node{node("n1", "sample://m-1"), node("n2", "sample://m-2"), node("n3", "sample://gone")}
 	status, err := p.EnsureLoadBalancer(t.Context(), cluster, web, nodes)

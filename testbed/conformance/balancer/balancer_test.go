@@ -66,7 +66,7 @@ func TestEventsArriveWhileTheWatchLasts(t *testing.T) {
 	}
 	defer func() { _ = resp.Body.Close() }()
 	if event, err := bufio.NewReader(resp.Body).ReadString('\n'); event != "event\n" {
-		t.Errorf("read %q, %v from a watch that goes on", event, err)
+		t.Errorf("read %q, %v from an open watch", event, err)
 	}
 }
 
