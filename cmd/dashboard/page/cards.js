@@ -4,24 +4,24 @@ function figure(label, value, mood) {
 
 function health(nodes, sides) {
   const off = nodes.filter((node) => node.state === "off").length;
-  const not = (state) => nodes.filter((node) => node.state === state).length;
+  const inState = (state) => nodes.filter((node) => node.state === state).length;
   const parts = [];
   if (sides.size) parts.push(`split into ${sides.size} sides`);
   if (off) parts.push(`${off} of ${nodes.length} nodes off`);
   for (const state of ["paused", "suspect", "unknown"]) {
-    if (not(state)) parts.push(`${not(state)} ${state}`);
+    if (inState(state)) parts.push(`${inState(state)} ${state}`);
   }
   return { text: parts.join(", ") || (nodes.length === 1 ? "the node is on" : `all ${nodes.length} nodes are on`), good: !parts.length };
 }
 
-// drawCards shows one moment: figures of the cluster and a card for each node.
+// drawCards shows one moment: the summary of the cluster and a card for each node.
 function drawCards(index) {
   const moment = data.moments[index];
   if (!moment) return;
-  const nodes = moment.nodes, sides = sidesOf(nodes), load = loadAt(index), is = health(nodes, sides);
+  const nodes = moment.nodes, sides = sidesOf(nodes), load = loadAt(index), status = health(nodes, sides);
   const leaders = nodes.filter((node) => node.leads && node.state !== "off").map((node) => node.name);
   const figures = [
-    figure("Cluster", is.text, is.good ? "good" : "bad"),
+    figure("Cluster", status.text, status.good ? "good" : "bad"),
     figure(leaders.length > 1 ? "Leaders" : "Leader", leaders.join(", ") || "none known"),
   ];
   if (!nodes.some((node) => node.podsUnknown)) {

@@ -1,6 +1,6 @@
 "use strict";
 
-// Names and texts of a record become text nodes and attributes, never markup.
+// Strings from a record become text nodes and attributes, never markup.
 
 function fill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes || {})) {
@@ -14,14 +14,14 @@ const html = (tag, attributes, ...children) => fill(document.createElement(tag),
 const svg = (tag, attributes, ...children) => fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
 const byId = (id) => document.getElementById(id);
 
-const ruler = document.createElement("canvas").getContext("2d");
+const measuringContext = document.createElement("canvas").getContext("2d");
 
 function textWidth(text, size, weight) {
-  ruler.font = `${weight || 400} ${size}px ${getComputedStyle(document.body).fontFamily}`;
-  return ruler.measureText(text).width;
+  measuringContext.font = `${weight || 400} ${size}px ${getComputedStyle(document.body).fontFamily}`;
+  return measuringContext.measureText(text).width;
 }
 
-// shorten cuts text to a width, with an ellipsis.
+// shorten truncates text to a width, with an ellipsis.
 function shorten(text, width, size, weight) {
   if (textWidth(text, size, weight) <= width) return text;
   const letters = [...text];
@@ -34,7 +34,7 @@ function shorten(text, width, size, weight) {
   return letters.slice(0, low).join("") + "…";
 }
 
-// clockTime is 3:07, or 1:02:07.
+// clockTime formats seconds as 3:07 or 1:02:07.
 function clockTime(seconds) {
   const all = Math.max(0, Math.floor(seconds + 0.0001));
   const two = (n) => String(n).padStart(2, "0");
@@ -42,7 +42,7 @@ function clockTime(seconds) {
   return hours ? `${hours}:${two(Math.floor(all / 60) % 60)}:${two(all % 60)}` : `${Math.floor(all / 60)}:${two(all % 60)}`;
 }
 
-// duration is 0.3 s, 12 s or 2 min 5 s.
+// duration formats seconds as 0.3 s, 12 s or 2 min 5 s.
 function duration(seconds) {
   if (seconds < 0.01) return `${Math.round(seconds * 1000)} ms`;
   if (seconds < 1) return `${seconds.toFixed(2)} s`;

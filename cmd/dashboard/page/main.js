@@ -1,4 +1,4 @@
-let chosen = null; // the time that the user looks at; null is the newest
+let chosen = null; // the selected time; null follows the newest
 let playing = null;
 
 const newest = () => (data.moments.length ? data.moments[data.moments.length - 1].at : 0);
@@ -19,7 +19,7 @@ function draw() {
   showNotice(data.problem);
 }
 
-// drawMoment shows the chosen time where a time can be shown.
+// drawMoment updates the slider, the cursor and the cards to the selected time.
 function drawMoment() {
   if (!data.moments.length) return;
   const time = span(), at = shownTime(), slider = byId("position");
@@ -44,7 +44,7 @@ function stop() {
   byId("play").textContent = "Play";
 }
 
-// play runs through the shown time within half a minute, or as it was when that is quicker.
+// play replays the shown time span in half a minute, or in real time if that is faster.
 function play() {
   const time = span(), speed = Math.max(1, (time.to - time.from) / 30);
   if (chosen === null) choose(time.from);
@@ -88,25 +88,25 @@ function listen() {
   }).observe(box);
 }
 
-// legend explains the colours of the timeline by the words that it uses.
+// legend explains the timeline's colours.
 function legend() {
-  const entries = [["on", "on"], ["leads", "leads"], ["suspect", "suspect: not heard from"], ["paused", "paused"], ["off", "off"], ["unknown", "unknown"], ["band pods", "pods that are ready"], ["band", "until all had recovered"]];
+  const entries = [["on", "on"], ["leads", "leads"], ["suspect", "suspect: not responding"], ["paused", "paused"], ["off", "off"], ["unknown", "unknown"], ["band pods", "ready pods"], ["band", "recovering"]];
   byId("legend").replaceChildren(...entries.map(([look, text]) => html("li", { class: `chip ${look}` }, text)));
 }
 
 const pause = (milliseconds) => new Promise((resolve) => { setTimeout(resolve, milliseconds); });
 
-// follow asks for what is new until the record has ended, also after the server was away.
+// follow polls for updates until the record has ended. It retries while the server is down.
 async function follow() {
   while (!data.ended) {
     try {
       const query = new URLSearchParams({ history: data.history, from: data.moments.length, objects: data.objectsCount });
-      const answer = await fetch(`record?${query}`, { signal: AbortSignal.timeout(10000) });
-      if (!answer.ok) throw new Error(await answer.text());
-      receive(await answer.json());
+      const response = await fetch(`record?${query}`, { signal: AbortSignal.timeout(10000) });
+      if (!response.ok) throw new Error(await response.text());
+      receive(await response.json());
       draw();
     } catch (error) {
-      showNotice("The program that feeds this page does not answer. What is shown is from before; this goes on when it is back.");
+      showNotice("The dashboard server is not responding. This page is out of date and will update when the server is back.");
     }
     await pause(1000);
   }

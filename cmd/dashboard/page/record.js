@@ -1,5 +1,5 @@
-// data is the record, as far as this page has it. A moment has all its nodes here, while
-// only changes are sent.
+// data is the record received so far. The server sends only changed nodes, but each moment
+// here lists all nodes.
 const data = { title: "", began: null, ended: false, moments: [], events: [], objects: null, problem: "", history: "", objectsCount: 0 };
 
 function receive(sent) {
@@ -27,7 +27,7 @@ function receive(sent) {
   data.objectsCount = sent.objectsCount;
 }
 
-// indexAt is the last moment that is not after a time.
+// indexAt returns the index of the last moment at or before a time.
 function indexAt(at) {
   let low = 0, high = data.moments.length - 1;
   while (low < high) {
@@ -38,7 +38,7 @@ function indexAt(at) {
   return low;
 }
 
-// loadAt is the load of a few seconds up to a moment, per second; null without any.
+// loadAt returns the request rates over the two seconds before a moment, or null without load.
 function loadAt(index) {
   const until = data.moments[index].at;
   let served = 0, failed = 0, since = until, any = false;
@@ -52,7 +52,7 @@ function loadAt(index) {
 
 const isUp = (node) => node.state === "on" || node.state === "suspect" || node.state === "paused";
 
-// sidesOf maps the sides of a partition to 1, 2 …; it is empty while all reach each other.
+// sidesOf maps the sides of a partition to 1, 2 …; it is empty without a partition.
 function sidesOf(nodes) {
   const sides = [...new Set(nodes.filter((node) => isUp(node) && node.side > 0).map((node) => node.side))];
   return sides.length > 1 ? new Map(sides.sort((a, b) => a - b).map((side, i) => [side, i + 1])) : new Map();

@@ -16,7 +16,7 @@ let eventsDrawn = "";
 function drawEvents() {
   const text = JSON.stringify(data.events);
   byId("events").hidden = !data.events.length;
-  if (text === eventsDrawn) return; // a selection in the table stays
+  if (text === eventsDrawn) return; // keep the user's text selection
   eventsDrawn = text;
   byId("events").querySelector(".rows").replaceChildren(table(["No.", "Time", "Event", "Recovery"], data.events.map((event, i) => [
     html("td", { class: "number" }, html("span", { class: `kind ${kindOf(event)}` }, String(i + 1)), " ", html("small", {}, kindOf(event))),
@@ -27,7 +27,7 @@ function drawEvents() {
 }
 
 const shownRows = 100;
-const wanted = { filter: new Map(), all: new Set() }; // what the user asked of each list
+const listOptions = { filter: new Map(), all: new Set() }; // each list's filter, and the lists shown in full
 
 let objectsDrawn = null;
 
@@ -55,26 +55,26 @@ function drawObjects() {
   }
 }
 
-const good = (text, is) => (is ? text : html("span", { class: "bad-text" }, text));
+const good = (text, ok) => (ok ? text : html("span", { class: "bad-text" }, text));
 const value = (text) => html("td", { class: "value-cell" }, text);
 
 function drawList(title, columns, rows) {
   const body = html("div", {});
   const draw = () => {
-    const sought = (wanted.filter.get(title) || "").toLowerCase();
-    const found = sought ? rows.filter((cells) => cells.some((cell) => (cell.textContent ?? cell).toLowerCase().includes(sought))) : rows;
-    const shown = wanted.all.has(title) ? found : found.slice(0, shownRows);
-    body.replaceChildren(found.length ? table(columns, shown) : html("p", { class: "empty" }, sought ? "nothing matches" : "none"));
+    const query = (listOptions.filter.get(title) || "").toLowerCase();
+    const found = query ? rows.filter((cells) => cells.some((cell) => (cell.textContent ?? cell).toLowerCase().includes(query))) : rows;
+    const shown = listOptions.all.has(title) ? found : found.slice(0, shownRows);
+    body.replaceChildren(found.length ? table(columns, shown) : html("p", { class: "empty" }, query ? "nothing matches" : "none"));
     if (shown.length < found.length) {
       const more = html("button", { type: "button" }, `Show all ${found.length}`);
-      more.addEventListener("click", () => { wanted.all.add(title); draw(); });
+      more.addEventListener("click", () => { listOptions.all.add(title); draw(); });
       body.append(more);
     }
   };
   const parts = [html("h2", {}, title, " ", html("span", { class: "count" }, String(rows.length)))];
   if (rows.length > 10) {
-    const field = html("input", { type: "search", id: `filter-${title}`, placeholder: "Filter", "aria-label": `Filter ${title}`, value: wanted.filter.get(title) || "" });
-    field.addEventListener("input", () => { wanted.filter.set(title, field.value); draw(); });
+    const field = html("input", { type: "search", id: `filter-${title}`, placeholder: "Filter", "aria-label": `Filter ${title}`, value: listOptions.filter.get(title) || "" });
+    field.addEventListener("input", () => { listOptions.filter.set(title, field.value); draw(); });
     parts.push(field);
   }
   draw();

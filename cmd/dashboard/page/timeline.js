@@ -1,9 +1,9 @@
-// The timeline: marks of events, a lane for each node, and the requests of clients, all
-// over the same time.
+// The timeline: event marks, a lane for each node and the clients' requests, on one
+// time axis.
 
 const lane = { bar: 20, pods: 12, gap: 9 };
 
-// span is the time that the timeline shows.
+// span returns the time range that the timeline shows.
 function span() {
   const last = data.moments.length ? data.moments[data.moments.length - 1].at : 0;
   const first = data.moments.length ? Math.min(data.moments[0].at, ...data.events.slice(0, 1).map((event) => event.at)) : 0;
@@ -43,7 +43,7 @@ function moveCursor(at) {
   cursor.setAttribute("x2", plot.x(at));
 }
 
-// hatches tell states apart without colour.
+// hatches distinguish states without colour.
 function hatches() {
   const pattern = (name, turn) => svg("pattern", { id: `hatch-${name}`, width: 7, height: 7, patternUnits: "userSpaceOnUse", patternTransform: `rotate(${turn})` },
     svg("line", { class: `hatch ${name}`, x1: 0, y1: 0, x2: 0, y2: 7 }));
@@ -63,22 +63,22 @@ function drawAxis(plot, top, bottom) {
   return svg("g", {}, parts);
 }
 
-// segments joins moments in which something about a node is the same.
+// segments joins consecutive moments in which describe returns the same value for a node.
 function segments(name, time, describe) {
   const found = [];
   const moments = data.moments;
   for (let i = indexAt(time.from); i < moments.length; i++) {
     const node = nodeOf(moments[i], name);
-    const is = node ? describe(node, moments[i]) : null;
+    const value = node ? describe(node, moments[i]) : null;
     const last = found[found.length - 1];
     const until = i + 1 < moments.length ? moments[i + 1].at : time.to;
-    if (last && last.is === is) last.to = until;
-    else found.push({ is, node, moment: moments[i], from: moments[i].at, to: until });
+    if (last && last.value === value) last.to = until;
+    else found.push({ value, node, moment: moments[i], from: moments[i].at, to: until });
   }
   return found.filter((segment) => segment.node);
 }
 
-const indexes = new WeakMap(); // of nodes by name, for each list that moments share
+const indexes = new WeakMap(); // nodes by name, for each node list; moments share these lists
 
 function nodeOf(moment, name) {
   let index = indexes.get(moment.nodes);
@@ -100,13 +100,13 @@ function drawLanes(plot, top) {
 
 function drawLane(plot, name, y, most) {
   const parts = [svg("text", { class: "name", x: 0, y: y + 14.5 }, svg("title", {}, name), shorten(name, plot.left - 8, 12, 600))];
-  const story = [];
+  const descriptions = [];
   for (const segment of segments(name, plot.time, (node, moment) => `${stateOf(node)} ${node.leads} ${sideAt(node, moment)}`)) {
     const state = stateOf(segment.node), leads = segment.node.leads && state === "on", side = sideAt(segment.node, segment.moment);
     const x = plot.x(segment.from), width = Math.max(1, plot.x(segment.to) - x);
     const look = leads ? "leads" : state;
     const words = [leads ? "leads" : state, side && sideName(side)].filter(Boolean).join(", ");
-    story.push(`${words} from ${clockTime(segment.from)}`);
+    descriptions.push(`${words} from ${clockTime(segment.from)}`);
     const bar = { x, y, width, height: lane.bar };
     parts.push(svg("rect", { ...bar, class: look }, svg("title", {}, `${name}: ${words}, ${clockTime(segment.from)} to ${clockTime(segment.to)}`)));
     if (state === "suspect" || state === "paused") parts.push(svg("rect", { ...bar, fill: `url(#hatch-${state})`, "pointer-events": "none" }));
@@ -115,7 +115,7 @@ function drawLane(plot, name, y, most) {
     if (label && label !== "on") parts.push(svg("text", { class: `state ${look}`, x: x + 5, y: y + (side ? 12 : 14), "pointer-events": "none" }, label));
   }
   parts.push(...drawPods(plot, name, y + lane.bar + 1, most));
-  return svg("g", { role: "img", "aria-label": `${name}: ${story.slice(0, 40).join(", ")}` }, parts);
+  return svg("g", { role: "img", "aria-label": `${name}: ${descriptions.slice(0, 40).join(", ")}` }, parts);
 }
 
 // drawPods draws how many pods a node runs as steps, with the number where there is room.
@@ -123,10 +123,10 @@ function drawPods(plot, name, y, most) {
   const parts = [];
   let free = -Infinity;
   for (const segment of segments(name, plot.time, (node) => (node.podsUnknown || stateOf(node) === "off" ? -1 : node.pods))) {
-    if (segment.is < 0) continue;
-    const x = plot.x(segment.from), width = Math.max(1, plot.x(segment.to) - x), height = (segment.is / most) * lane.pods;
-    if (height) parts.push(svg("rect", { class: "pods", x, y: y + lane.pods - height, width, height }, svg("title", {}, `${name}: ${count(segment.is, "pod")}`)));
-    const text = width > 60 ? count(segment.is, "pod") : String(segment.is), needs = textWidth(text, 10);
+    if (segment.value < 0) continue;
+    const x = plot.x(segment.from), width = Math.max(1, plot.x(segment.to) - x), height = (segment.value / most) * lane.pods;
+    if (height) parts.push(svg("rect", { class: "pods", x, y: y + lane.pods - height, width, height }, svg("title", {}, `${name}: ${count(segment.value, "pod")}`)));
+    const text = width > 60 ? count(segment.value, "pod") : String(segment.value), needs = textWidth(text, 10);
     if (width >= needs + 6 && x >= free) {
       parts.push(svg("text", { class: "amount over", x: x + 5, y: y + lane.pods - 2.5, "pointer-events": "none" }, text));
       free = x + needs + 8;
@@ -135,7 +135,7 @@ function drawPods(plot, name, y, most) {
   return parts;
 }
 
-// drawLoad draws requests per second; each column of pixels has the mean of its time.
+// drawLoad draws requests per second; each pixel column shows the mean of its interval.
 function drawLoad(plot, top) {
   if (!data.moments.some((moment) => moment.load)) return { elements: [], height: 0 };
   const columns = Math.max(1, Math.floor((plot.right - plot.left) / 2));
@@ -193,7 +193,7 @@ function placeMarks(plot) {
     const start = () => Math.max(0, Math.min(x - badge / 2, plot.right - needs));
     let row = rows.findIndex((end) => end <= start());
     if (row < 0 && rows.length < most) row = rows.push(0) - 1;
-    if (row < 0) { // no room for the text: the number has to do
+    if (row < 0) { // no room for the text: show only the number
       text = ""; needs = badge + 2;
       row = rows.findIndex((end) => end <= start());
     }
@@ -220,7 +220,7 @@ function drawMarks(plot, marks, bottom) {
   return [svg("g", { class: lines.length > 25 ? "many" : null }, lines), ...texts];
 }
 
-// drawRecovering shades the time from each event until all had recovered from it.
+// drawRecovering shades the time from each event until the cluster has recovered.
 function drawRecovering(plot, top, bottom) {
   return svg("g", {}, data.events.filter((event) => longest(event) > 0 && event.at + longest(event) > plot.time.from).map((event) => {
     const x = plot.x(event.at);
