@@ -300,7 +300,7 @@ func (a *Agent) Leader() (Member, bool) { return Elect(a.Members()) }
 
 // AwaitPeerAck is the store's acknowledgement hook. It calls release when a live peer has revision rev on
 // disk, after Config.AckWait at the latest, or immediately if no peer is live. It does not block.
-func (a *Agent) AwaitPeerAck(rev int64, release func()) { a.exchange.Acks.Hold(rev, release) }
+func (a *Agent) AwaitPeerAck(rev int64, release func()) { a.exchange.Acks.AfterAck(rev, release) }
 
 // SetNoPods announces whether this node's kubelet is down. In that case the node is alive but
 // nothing manages its pods.

@@ -37,7 +37,7 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		await(t, 5*time.Second, "cluster forms", func() bool { return whole(c.Nodes) && followed(n1) == 2 })
+		await(t, 5*time.Second, "cluster forms", func() bool { return oneCluster(c.Nodes) && followed(n1) == 2 })
 		before := n1.Agent.Status().Acks
 		if took := timedPut(t, n1, "/k/whole"); took == 0 || took > 100*time.Millisecond {
 			t.Errorf("a write waited for %v, want a round trip", took)
@@ -63,7 +63,7 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 		}
 		c.Net.PowerOn(c.Nodes[1].Addr.Addr())
 		c.Net.PowerOn(c.Nodes[2].Addr.Addr())
-		await(t, 20*time.Second, "cluster is whole again", func() bool { return whole(c.Nodes) && equal(c.Nodes) && followed(n1) == 2 })
+		await(t, 20*time.Second, "cluster is whole again", func() bool { return oneCluster(c.Nodes) && equal(c.Nodes) && followed(n1) == 2 })
 		acks := n1.Agent.Status().Acks.Peer
 		timedPut(t, n1, "/k/again")
 		if n1.Agent.Status().Acks.Peer != acks+1 {
@@ -102,7 +102,7 @@ func TestPauseIsASuspicionOnly(t *testing.T) {
 			}
 			simulate.Pass(10 * time.Millisecond)
 		}
-		if !whole(c.Nodes) {
+		if !oneCluster(c.Nodes) {
 			t.Errorf("n1 has %s", states(c.Nodes[0]))
 		}
 	})
@@ -112,7 +112,7 @@ func TestKilledDaemonComesBack(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
 		n1 := c.Nodes[0]
-		register(t, n1, c.Nodes...)
+		writeMemberRecords(t, n1, c.Nodes...)
 		if err := n1.Kill(); err != nil {
 			t.Fatal(err)
 		}
@@ -124,7 +124,7 @@ func TestKilledDaemonComesBack(t *testing.T) {
 		if err := n1.Start(); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 10*time.Second, "it is back", func() bool { return whole(c.Nodes) })
+		await(t, 10*time.Second, "it is back", func() bool { return oneCluster(c.Nodes) })
 		if got := leaders(c.Nodes); len(got) != 1 || got[0] != "n2" {
 			t.Errorf("leaders %v, want n2: n1 has a new start time", got)
 		}
@@ -205,8 +205,8 @@ func TestMostDieAtOnce(t *testing.T) {
 	}
 }
 
-// register writes the member records, as joining does.
-func register(t *testing.T, at *simulate.Node, nodes ...*simulate.Node) {
+// writeMemberRecords writes the member records, as joining does.
+func writeMemberRecords(t *testing.T, at *simulate.Node, nodes ...*simulate.Node) {
 	t.Helper()
 	for _, n := range nodes {
 		put(t, at, "/moot/members/"+n.Name, fmt.Sprintf(`{"number":%d,"address":%q,"version":"v1.0.0"}`, n.Number, n.Addr))
@@ -216,7 +216,7 @@ func register(t *testing.T, at *simulate.Node, nodes ...*simulate.Node) {
 func TestRestartedNodeKnowsTheDead(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
-		register(t, c.Nodes[0], c.Nodes...)
+		writeMemberRecords(t, c.Nodes[0], c.Nodes...)
 		await(t, 5*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
 		for _, n := range c.Nodes {
 			if err := n.Crash(); err != nil {
@@ -246,7 +246,7 @@ func TestRestartedNodeKnowsTheDead(t *testing.T) {
 		if err := c.Nodes[1].Start(); err != nil {
 			t.Fatal(err)
 		}
-		took := await(t, 20*time.Second, "two are whole", func() bool { return whole(running(c)) })
+		took := await(t, 20*time.Second, "two are whole", func() bool { return oneCluster(running(c)) })
 		t.Logf("found each other after %v", took)
 	})
 }
@@ -285,7 +285,7 @@ func TestRestartWindow(t *testing.T) {
 		if err := n1.Start(c.Nodes[1].Addr); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 10*time.Second, "it is back", func() bool { return whole(c.Nodes) })
+		await(t, 10*time.Second, "it is back", func() bool { return oneCluster(c.Nodes) })
 	})
 }
 
@@ -322,7 +322,7 @@ func TestLeaveHandsOver(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
 		n1 := c.Nodes[0]
-		register(t, n1, c.Nodes...)
+		writeMemberRecords(t, n1, c.Nodes...)
 		await(t, 5*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
 		left := make(chan error, 1)
 		go func() { left <- n1.Agent.Leave(t.Context()) }()
@@ -356,7 +356,7 @@ func TestLeaveThatFails(t *testing.T) {
 	inBubble(t, 2, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
 		n1, n2 := c.Nodes[0], c.Nodes[1]
-		register(t, n1, c.Nodes...)
+		writeMemberRecords(t, n1, c.Nodes...)
 		await(t, 5*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
 		c.Net.Partition(n2.Addr.Addr())
 		put(t, n1, "/registry/pods/only", "x")
@@ -367,14 +367,14 @@ func TestLeaveThatFails(t *testing.T) {
 		}
 		await(t, 5*time.Second, "it leads", func() bool { return slices.Equal(leaders(c.Nodes[:1]), []string{"n1"}) })
 		c.Net.Heal()
-		await(t, 30*time.Second, "both are there", func() bool { return whole(c.Nodes) && equal(c.Nodes) })
+		await(t, 30*time.Second, "both are there", func() bool { return oneCluster(c.Nodes) && equal(c.Nodes) })
 	})
 }
 
 func TestRemove(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
-		register(t, c.Nodes[0], c.Nodes...)
+		writeMemberRecords(t, c.Nodes[0], c.Nodes...)
 		if err := c.Nodes[0].Agent.CheckDead(t.Context(), "n3"); !errors.Is(err, gossip.ErrLive) {
 			t.Errorf("removing a live member: %v", err)
 		}
@@ -400,7 +400,7 @@ func TestRemoveJustStopped(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 				start(t, c)
-				register(t, c.Nodes[0], c.Nodes...)
+				writeMemberRecords(t, c.Nodes[0], c.Nodes...)
 				n1, n3 := c.Nodes[0], c.Nodes[2]
 				if err := n3.Agent.Restarting(time.Minute); err != nil {
 					t.Fatal(err)
@@ -464,7 +464,7 @@ func TestBootstrap(t *testing.T) {
 		for i := range 3000 {
 			put(t, n1, fmt.Sprintf("/registry/pods/p%d", i), value)
 		}
-		await(t, 10*time.Second, "two have it", func() bool { return whole(c.Nodes[:2]) && equal(c.Nodes[:2]) })
+		await(t, 10*time.Second, "two have it", func() bool { return oneCluster(c.Nodes[:2]) && equal(c.Nodes[:2]) })
 		before := streams(c)
 		if err := n3.Start(n1.Addr); err != nil {
 			t.Fatal(err)
@@ -506,7 +506,7 @@ func TestOtherMajorVersionIsRefused(t *testing.T) {
 			t.Errorf("run ended with %v", err)
 		}
 		c.Nodes[2].Agent = nil
-		await(t, 5*time.Second, "the others are a cluster", func() bool { return whole(c.Nodes[:2]) })
+		await(t, 5*time.Second, "the others are a cluster", func() bool { return oneCluster(c.Nodes[:2]) })
 		if got := states(c.Nodes[0]); got != "n1=alive n2=alive" {
 			t.Errorf("n1 has %s", got)
 		}
@@ -527,7 +527,7 @@ func TestYoungerMemberWithTheSameNameIsRefused(t *testing.T) {
 		}
 		twin.Agent = nil
 		simulate.Pass(5 * time.Second)
-		if !whole(running(c)) {
+		if !oneCluster(running(c)) {
 			t.Errorf("n1 has %s", states(c.Nodes[0]))
 		}
 	})
@@ -546,7 +546,7 @@ func TestNodeMovesToAnotherAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		await(t, 30*time.Second, "it is known at its new address", func() bool {
-			return whole([]*simulate.Node{c.Nodes[0], c.Nodes[1], moved})
+			return oneCluster([]*simulate.Node{c.Nodes[0], c.Nodes[1], moved})
 		})
 	})
 }
@@ -565,7 +565,7 @@ func TestKeysRotate(t *testing.T) {
 		}
 		simulate.Pass(30 * time.Second)
 		for _, n := range c.Nodes {
-			if !whole(c.Nodes) {
+			if !oneCluster(c.Nodes) {
 				t.Errorf("%s has %s", n.Name, states(n))
 			}
 		}
@@ -583,7 +583,7 @@ func TestStability(t *testing.T) {
 		if v := c.Nodes[0].Memory().Stable(); len(v) > 0 {
 			t.Errorf("%v is called stable by one that has no member record, which may lack others too", v)
 		}
-		register(t, c.Nodes[0], c.Nodes...)
+		writeMemberRecords(t, c.Nodes[0], c.Nodes...)
 		await(t, 10*time.Second, "everything is stable everywhere", func() bool {
 			for _, n := range c.Nodes {
 				if !n.Memory().Stable().Includes(c.Nodes[0].Replica.Vector()) {

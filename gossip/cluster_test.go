@@ -64,8 +64,8 @@ func running(c *simulate.Cluster) []*simulate.Node {
 	return out
 }
 
-// whole reports whether each node sees exactly these nodes as alive.
-func whole(nodes []*simulate.Node) bool {
+// oneCluster reports whether each node sees exactly these nodes as alive.
+func oneCluster(nodes []*simulate.Node) bool {
 	names := map[string]bool{}
 	for _, n := range nodes {
 		names[n.Name] = true
@@ -114,7 +114,7 @@ func start(t *testing.T, c *simulate.Cluster) {
 	if err := c.StartAll(); err != nil {
 		t.Fatal(err)
 	}
-	took := await(t, 10*time.Second, "cluster forms", func() bool { return whole(running(c)) })
+	took := await(t, 10*time.Second, "cluster forms", func() bool { return oneCluster(running(c)) })
 	t.Logf("%d nodes know each other after %v", len(c.Nodes), took)
 }
 
@@ -176,7 +176,7 @@ func TestCrashIsNoticed(t *testing.T) {
 		if got := leaders(left); len(got) != 1 || got[0] != "n2" {
 			t.Errorf("leaders %v, want the oldest left", got)
 		}
-		if !whole(left) {
+		if !oneCluster(left) {
 			t.Errorf("survivors are not one cluster: %s", states(left[0]))
 		}
 	})
@@ -205,7 +205,7 @@ func TestPartitionAndHeal(t *testing.T) {
 		small, large := c.Nodes[:2], c.Nodes[2:]
 		c.Net.Partition(addrs(small)...)
 		await(t, 10*time.Second, "two clusters, a leader each", func() bool {
-			return whole(small) && whole(large) && slices.Equal(leaders(c.Nodes), []string{"n1", "n3"})
+			return oneCluster(small) && oneCluster(large) && slices.Equal(leaders(c.Nodes), []string{"n1", "n3"})
 		})
 		for _, n := range c.Nodes {
 			put(t, n, "/registry/pods/own-"+n.Name, `{"a":1}`)
@@ -217,7 +217,7 @@ func TestPartitionAndHeal(t *testing.T) {
 		}
 		simulate.Pass(time.Minute)
 		c.Net.Heal()
-		took := await(t, 15*time.Second, "one cluster again", func() bool { return whole(c.Nodes) })
+		took := await(t, 15*time.Second, "one cluster again", func() bool { return oneCluster(c.Nodes) })
 		took += await(t, 15*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
 		t.Logf("one cluster and equal after %v", took)
 		if got := leaders(c.Nodes); len(got) != 1 || got[0] != "n1" {

@@ -27,7 +27,7 @@ func TestRandomFaults(t *testing.T) {
 				f := &faults{t: t, c: c, rng: rand.New(rand.NewPCG(seed, 7)), acked: map[string]bool{}} //nolint:gosec // chances are to be repeatable
 				c.Net.Lose(0.02)
 				start(t, c)
-				register(t, c.Nodes[0], c.Nodes...)
+				writeMemberRecords(t, c.Nodes[0], c.Nodes...)
 				await(t, 10*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
 				for range 60 {
 					f.step()
@@ -96,7 +96,7 @@ func (f *faults) heal() {
 			f.must(n.Start())
 		}
 	}
-	took := await(t, time.Minute, "one cluster", func() bool { return whole(c.Nodes) })
+	took := await(t, time.Minute, "one cluster", func() bool { return oneCluster(c.Nodes) })
 	took += await(t, time.Minute, "one content", func() bool { return equal(c.Nodes) })
 	t.Logf("well again after %v, %d writes", took, f.wrote)
 	await(t, 5*time.Second, "one leader", func() bool {

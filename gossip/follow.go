@@ -34,7 +34,7 @@ func (f *failure) Error() string { return f.Text }
 // follow keeps a stream to a peer open until ctx ends. The stream shows whether the peer is alive,
 // and carries its changes if the two share no history.
 func (a *Agent) follow(ctx context.Context, r *running, l *link) {
-	delay, told := retryFirst, false
+	delay, logged := retryFirst, false
 	for {
 		started := time.Now()
 		err := a.followOnce(ctx, r, l)
@@ -45,10 +45,10 @@ func (a *Agent) follow(ctx context.Context, r *running, l *link) {
 		refusal, refused := errors.AsType[*failure](err)
 		_, own := errors.AsType[*exchange.ApplyError](err)
 		l.down(err, refused || own)
-		if own && !told && !errors.Is(err, exchange.ErrCopied) && !errors.Is(err, store.ErrFollower) {
+		if own && !logged && !errors.Is(err, exchange.ErrCopied) && !errors.Is(err, store.ErrFollower) {
 			a.log.Warn("cannot apply a peer's changes", "peer", l.name, "err", err)
 		}
-		told = own
+		logged = own
 		if refused && refusal.Code == failForgotten && l.markBehind() {
 			a.log.Warn("cannot catch up with a member", "member", l.name, "err", ErrForgotten)
 		}
@@ -199,7 +199,7 @@ func (f *follower) read(ctx context.Context) error {
 // beat handles a heartbeat.
 func (f *follower) beat(b beat) {
 	f.agent.stability.learn(b.Stable)
-	f.link.Learn(b.Whole)
+	f.link.Learn(b.DigestAt)
 	if offset, news := f.link.learnBeat(b, f.agent.cfg.Now()); news {
 		f.agent.log.Warn("the clocks of this node and of a member are far apart: after a partition, edits from the clock that is ahead win; use a time server",
 			"member", f.link.name, "ahead", offset.Round(time.Second))
@@ -215,7 +215,7 @@ func (l *link) learnBeat(b beat, now time.Time) (offset time.Duration, news bool
 		l.behind = false
 	}
 	if b.Digest != "" {
-		l.digest, l.digestOf = b.Digest, b.Whole
+		l.digest, l.digestOf = b.Digest, b.DigestAt
 	}
 	if rtt := time.Duration(now.UnixNano() - b.Probe); b.Probe != 0 && rtt >= 0 && rtt < streamSilence {
 		before := clocksApart(l.offset)

@@ -146,12 +146,12 @@ func decodeFail(b []byte) (fail, error) {
 // beat is a heartbeat. It shows that the server is alive, may answer a probe, and carries what has
 // changed since the last heartbeat.
 type beat struct {
-	Probe  int64 // the follower's time in the probe that this answers, 0 for none
-	Now    int64 // the server's time, Unix nanoseconds
-	Stable crdt.Vector
-	Digest string      // of the server's content at the version vector Whole
-	Whole  crdt.Vector // the server's vector that Digest belongs to
-	Tailed bool        // the follower was not refused
+	Probe    int64 // the follower's time in the probe that this answers, 0 for none
+	Now      int64 // the server's time, Unix nanoseconds
+	Stable   crdt.Vector
+	Digest   string      // of the server's content at the version vector DigestAt
+	DigestAt crdt.Vector // the server's vector that Digest belongs to
+	Tailed   bool        // the follower was not refused
 }
 
 func (m *beat) append(w *wire.Writer) {
@@ -159,13 +159,13 @@ func (m *beat) append(w *wire.Writer) {
 	w.Int(m.Now)
 	w.Vector(m.Stable)
 	w.Text(m.Digest)
-	w.Vector(m.Whole)
+	w.Vector(m.DigestAt)
 	w.Bool(m.Tailed)
 }
 
 func decodeBeat(b []byte) (beat, error) {
 	d := wire.Reader{B: b}
-	m := beat{Probe: d.Int(), Now: d.Int(), Stable: d.Vector(), Digest: d.Text(), Whole: d.Vector(), Tailed: d.Bool()}
+	m := beat{Probe: d.Int(), Now: d.Int(), Stable: d.Vector(), Digest: d.Text(), DigestAt: d.Vector(), Tailed: d.Bool()}
 	return m, d.End()
 }
 

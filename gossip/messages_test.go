@@ -35,7 +35,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 	f := fail{Code: failForgotten, Text: "why"}
 	gotFail, err := decodeFail(body(&f))
 	same(gotFail, f, err)
-	b := beat{Probe: 1, Now: 2, Stable: v, Digest: "d", Whole: v, Tailed: true}
+	b := beat{Probe: 1, Now: 2, Stable: v, Digest: "d", DigestAt: v, Tailed: true}
 	gotBeat, err := decodeBeat(body(&b))
 	same(gotBeat, b, err)
 }
@@ -45,7 +45,7 @@ func FuzzMessages(f *testing.F) {
 	v := crdt.Vector{1: 5}
 	for k, b := range map[wire.Kind][]byte{
 		msgHello: body(&hello{Name: "n"}), msgWelcome: body(&welcome{Vector: v}), msgFail: body(&fail{Text: "x"}),
-		msgBeat: body(&beat{Whole: v}), msgProbe: body(probe(1)),
+		msgBeat: body(&beat{DigestAt: v}), msgProbe: body(probe(1)),
 	} {
 		f.Add(byte(k), b)
 	}
@@ -91,7 +91,7 @@ func TestMessagesOfFormat1(t *testing.T) {
 		},
 		"beat": {
 			"0204" + vector + "0164" + vector + "01",
-			&beat{Probe: 1, Now: 2, Stable: v, Digest: "d", Whole: v, Tailed: true},
+			&beat{Probe: 1, Now: 2, Stable: v, Digest: "d", DigestAt: v, Tailed: true},
 			func(b []byte) (any, error) { m, err := decodeBeat(b); return &m, err },
 		},
 		"probe": {"f2c001", probe(12345), func(b []byte) (any, error) { m, err := decodeProbe(b); return probe(m), err }},

@@ -21,7 +21,7 @@ func move(n *simulate.Node, to string) {
 func TestClusterMoves(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
-		register(t, c.Nodes[0], c.Nodes...)
+		writeMemberRecords(t, c.Nodes[0], c.Nodes...)
 		await(t, 5*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
 		if err := c.StopAll(); err != nil {
 			t.Fatal(err)
@@ -35,7 +35,7 @@ func TestClusterMoves(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		await(t, 10*time.Second, "they are one cluster", func() bool { return whole(c.Nodes) })
+		await(t, 10*time.Second, "they are one cluster", func() bool { return oneCluster(c.Nodes) })
 	})
 }
 
@@ -76,14 +76,14 @@ func TestSeedOfAConnectedMember(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		await(t, 10*time.Second, "they are one cluster", func() bool { return whole(c.Nodes) })
+		await(t, 10*time.Second, "they are one cluster", func() bool { return oneCluster(c.Nodes) })
 		simulate.Pass(10 * time.Second)
 		before := n.dialed.Load()
 		simulate.Pass(10 * time.Minute)
 		if dials := n.dialed.Load() - before; dials > 3*11 {
 			t.Errorf("three members called the address %d times within ten minutes", dials)
 		}
-		if !whole(c.Nodes) {
+		if !oneCluster(c.Nodes) {
 			t.Errorf("n1 has %s", states(c.Nodes[0]))
 		}
 	})

@@ -22,11 +22,11 @@ const (
 
 // rejoinTarget is the retry state of one address at which a member may be.
 type rejoinTarget struct {
-	name  string // empty for a seed
-	next  time.Time
-	delay time.Duration
-	busy  bool
-	told  bool // a warning about another cluster at this address was logged
+	name   string // empty for a seed
+	next   time.Time
+	delay  time.Duration
+	busy   bool
+	logged bool // a warning about another cluster at this address was logged
 }
 
 // rejoin keeps dialing known members that are unreachable, and never gives up. This is how a node
@@ -149,8 +149,8 @@ func (s *rejoinLoop) try(ctx context.Context, at netip.AddrPort, now time.Time, 
 		met, err := s.agent.join(ctx, s.run, at, name)
 		switch {
 		case err == nil || ctx.Err() != nil:
-		case name == "" && errors.Is(err, errNotMember) && !k.told:
-			k.told = true // nothing else reads k while it is busy
+		case name == "" && errors.Is(err, errNotMember) && !k.logged:
+			k.logged = true // nothing else reads k while it is busy
 			s.agent.log.Warn("a seed address belongs to a machine that is in another cluster", "addr", at, "err", err)
 		default:
 			s.agent.log.Debug("cannot reach member", "member", name, "addr", at, "err", err)

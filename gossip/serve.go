@@ -166,7 +166,7 @@ func (v *server) beat(probe int64) error {
 	a := v.agent
 	b := beat{Probe: probe, Now: a.cfg.Now().UnixNano(), Tailed: v.outbound.Accepted()}
 	if probe != 0 { // only on the reading goroutine
-		b.Digest, b.Whole = a.digest()
+		b.Digest, b.DigestAt = a.digest()
 		if stable := a.stability.get(); !v.stable.Includes(stable) {
 			b.Stable, v.stable = exchange.Newer(v.stable, stable), stable
 		}

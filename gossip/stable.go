@@ -41,7 +41,7 @@ func (s *stability) learn(v crdt.Vector) {
 func (a *Agent) keepStable(ctx context.Context) error {
 	tick := time.NewTicker(stableEvery)
 	defer tick.Stop()
-	var told crdt.Vector
+	var reported crdt.Vector
 	for {
 		select {
 		case <-ctx.Done():
@@ -54,9 +54,9 @@ func (a *Agent) keepStable(ctx context.Context) error {
 		if known {
 			a.stability.learn(a.commonVector(ctx, members))
 		}
-		if stable := a.stability.get(); !told.Includes(stable) {
+		if stable := a.stability.get(); !reported.Includes(stable) {
 			a.cfg.Store.SetStable(stable)
-			told = stable
+			reported = stable
 		}
 	}
 }

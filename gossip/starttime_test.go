@@ -17,7 +17,7 @@ func TestStartTimeIsCorrected(t *testing.T) {
 		return seniority{startTime: crdt.TimestampAt(now.Add(wrong - age)), age: age}
 	}
 	const year = 365 * 24 * time.Hour
-	stamp := func(ago time.Duration) crdt.Timestamp { return crdt.TimestampAt(now.Add(-ago)) }
+	timestamp := func(ago time.Duration) crdt.Timestamp { return crdt.TimestampAt(now.Add(-ago)) }
 	for what, c := range map[string]struct {
 		own    seniority
 		others []seniority
@@ -26,22 +26,22 @@ func TestStartTimeIsCorrected(t *testing.T) {
 		"alone":                            {own: ran(time.Hour, -year)},
 		"younger":                          {own: ran(time.Minute, 0), others: []seniority{ran(time.Hour, 0)}},
 		"older":                            {own: ran(time.Hour, 0), others: []seniority{ran(time.Minute, 0)}},
-		"starts in the past":               {ran(time.Second, -year), []seniority{ran(time.Hour, 0)}, stamp(time.Second)},
-		"starts a little in the past":      {ran(time.Second, -time.Minute), []seniority{ran(30*time.Second, 0)}, stamp(time.Second)},
-		"ran for long in the past":         {ran(time.Hour, -year), []seniority{ran(2*time.Hour, 0)}, stamp(time.Hour)},
+		"starts in the past":               {ran(time.Second, -year), []seniority{ran(time.Hour, 0)}, timestamp(time.Second)},
+		"starts a little in the past":      {ran(time.Second, -time.Minute), []seniority{ran(30*time.Second, 0)}, timestamp(time.Second)},
+		"ran for long in the past":         {ran(time.Hour, -year), []seniority{ran(2*time.Hour, 0)}, timestamp(time.Hour)},
 		"is the older, in the past":        {own: ran(2*time.Hour, -year), others: []seniority{ran(time.Hour, 0)}},
 		"starts in the future":             {own: ran(time.Second, year), others: []seniority{ran(time.Hour, 0)}},
-		"joins one of the future":          {ran(time.Second, 0), []seniority{ran(time.Hour, year)}, stamp(time.Second - year)},
+		"joins one of the future":          {ran(time.Second, 0), []seniority{ran(time.Hour, year)}, timestamp(time.Second - year)},
 		"is met by one of the past":        {own: ran(time.Hour, 0), others: []seniority{ran(time.Second, -year)}},
 		"is met by one of the future":      {own: ran(time.Hour, 0), others: []seniority{ran(time.Second, year)}},
 		"the oldest bows to nobody":        {own: ran(time.Hour, 0), others: []seniority{ran(time.Second, year), ran(time.Minute, -year), ran(59*time.Minute, year)}},
-		"after all that have run longer":   {ran(time.Second, -2*year), []seniority{ran(time.Minute, -year), ran(time.Hour, 0)}, stamp(time.Second)},
-		"after those that ran longer only": {ran(time.Minute, -year), []seniority{ran(time.Hour, 0), ran(time.Second, year)}, stamp(time.Minute)},
+		"after all that have run longer":   {ran(time.Second, -2*year), []seniority{ran(time.Minute, -year), ran(time.Hour, 0)}, timestamp(time.Second)},
+		"after those that ran longer only": {ran(time.Minute, -year), []seniority{ran(time.Hour, 0), ran(time.Second, year)}, timestamp(time.Minute)},
 		"as old, clocks a second apart":    {own: ran(time.Minute, -time.Second), others: []seniority{ran(time.Minute+time.Second, 0)}},
 		"as old, years of it":              {own: ran(year, -time.Minute), others: []seniority{ran(year+time.Hour, 0)}},
-		"says nothing of its age":          {own: ran(time.Second, 0), others: []seniority{{startTime: stamp(-year)}, {}}},
+		"says nothing of its age":          {own: ran(time.Second, 0), others: []seniority{{startTime: timestamp(-year)}, {}}},
 		"says what cannot be":              {ran(time.Second, 0), []seniority{{startTime: math.MaxUint64 - 1, age: math.MaxInt64}}, math.MaxUint64},
-		"says what is beyond all":          {ran(time.Second, 0), []seniority{{startTime: math.MaxUint64, age: math.MaxInt64}}, stamp(-100 * year)},
+		"says what is beyond all":          {ran(time.Second, 0), []seniority{{startTime: math.MaxUint64, age: math.MaxInt64}}, timestamp(-100 * year)},
 	} {
 		want := c.want
 		if want == 0 {

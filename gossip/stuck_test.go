@@ -45,7 +45,7 @@ func startWithStuck(t *testing.T, c *simulate.Cluster) (stuckOne, other, third *
 			t.Fatal(err)
 		}
 	}
-	await(t, 10*time.Second, "two know each other", func() bool { return whole(c.Nodes[:2]) })
+	await(t, 10*time.Second, "two know each other", func() bool { return oneCluster(c.Nodes[:2]) })
 	return c.Nodes[0], c.Nodes[1], c.Nodes[2]
 }
 

@@ -79,7 +79,7 @@ func TestClockInThePastDoesNotLead(t *testing.T) {
 				}
 				simulate.Pass(2 * time.Second)
 				c.Net.PowerOn(pi.Addr.Addr())
-				await(t, 20*time.Second, "it is in", func() bool { return whole(c.Nodes) })
+				await(t, 20*time.Second, "it is in", func() bool { return oneCluster(c.Nodes) })
 				before = append(before, terms(c.Nodes[3:])...)
 				simulate.Pass(20 * time.Second)
 				if got := terms(c.Nodes); !slices.Equal(got, before) {
@@ -89,7 +89,7 @@ func TestClockInThePastDoesNotLead(t *testing.T) {
 				if err := last.Start(old[2].Addr); err != nil {
 					t.Fatal(err)
 				}
-				await(t, 20*time.Second, "the last is in", func() bool { return whole(c.Nodes) })
+				await(t, 20*time.Second, "the last is in", func() bool { return oneCluster(c.Nodes) })
 				lead(t, c, "n1", "n2", "n3", "n4", "n5")
 			})
 		})
@@ -120,14 +120,14 @@ func TestClockInThePastAlone(t *testing.T) {
 				}
 				run(n4, n1)
 				if !seeks {
-					register(t, n4, pi)
+					writeMemberRecords(t, n4, pi)
 				}
 				others := []*simulate.Node{n1, n2, n4}
 				await(t, time.Second, "each side leads itself", func() bool { return slices.Equal(leaders(c.Nodes), []string{"n1", "n3"}) })
 				simulate.Pass(10 * time.Second)
 				before := terms(others)
 				c.Net.Heal()
-				await(t, 30*time.Second, "one cluster", func() bool { return whole(c.Nodes) })
+				await(t, 30*time.Second, "one cluster", func() bool { return oneCluster(c.Nodes) })
 				simulate.Pass(20 * time.Second)
 				if got := terms(others); !slices.Equal(got, before) {
 					t.Errorf("leaders seen: %v, then %v", before, got)
@@ -155,7 +155,7 @@ func TestClockInTheFuture(t *testing.T) {
 			}
 			simulate.Pass(10 * time.Second)
 		}
-		await(t, 10*time.Second, "cluster forms", func() bool { return whole(c.Nodes) })
+		await(t, 10*time.Second, "cluster forms", func() bool { return oneCluster(c.Nodes) })
 		for _, m := range c.Nodes[3].Agent.Members()[:2] {
 			if m.StartTime != startTimes[m.Name] {
 				t.Errorf("%s has changed its start time", m.Name)
@@ -186,7 +186,7 @@ func TestClockInThePastWithTheSameName(t *testing.T) {
 			t.Fatal("it stays")
 		}
 		simulate.Pass(5 * time.Second)
-		if !whole(running(c)) {
+		if !oneCluster(running(c)) {
 			t.Errorf("n1 has %s", states(c.Nodes[0]))
 		}
 	})
@@ -201,14 +201,14 @@ func TestClockInThePastAndRestarts(t *testing.T) {
 		old := slices.Clone(c.Nodes)
 		pi := c.Add()
 		wrongAtStart(c, pi.Name, -tenYears, tenYears)
-		register(t, old[0], c.Nodes...)
+		writeMemberRecords(t, old[0], c.Nodes...)
 		simulate.Pass(10 * time.Second)
 		before := terms(old)
 		for range 20 {
 			if err := pi.Start(old[1].Addr); err != nil {
 				t.Fatal(err)
 			}
-			await(t, 20*time.Second, "it is in", func() bool { return whole(c.Nodes) })
+			await(t, 20*time.Second, "it is in", func() bool { return oneCluster(c.Nodes) })
 			simulate.Pass(5 * time.Second)
 			if got := terms(old); !slices.Equal(got, before) {
 				t.Fatalf("leaders seen: %v, then %v", before, got)

@@ -71,8 +71,8 @@ func (c *Config) IsMember() bool {
 	return err == nil
 }
 
-// HoldsKeys reports whether the data directory contains the keys of a cluster.
-func (c *Config) HoldsKeys() bool {
+// HasKeys reports whether the data directory contains the keys of a cluster.
+func (c *Config) HasKeys() bool {
 	_, err := os.Lstat(c.pkiDir())
 	return err == nil
 }

@@ -172,7 +172,7 @@ func (r *Reset) outside(ctx context.Context) ([]reset.Item, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(pods)+len(connections)+len(settings) == 0 && !r.holdsNode() {
+	if len(pods)+len(connections)+len(settings) == 0 && !r.hasNodeFiles() {
 		return nil, nil // anything in the standard Kubernetes paths belongs to someone else
 	}
 	shared, err := r.shared(containers)
@@ -201,7 +201,7 @@ func (r *Reset) externalRuntime() string {
 // external lists the node's leftovers in an external runtime.
 func (r *Reset) external(ctx context.Context) ([]reset.Item, error) {
 	socket, linked := r.externalRuntime(), runtime.LinkedRuntime(r.Config.RuntimeSocket()) != ""
-	if socket == "" || !r.holdsNode() || r.otherKubeletRuns() {
+	if socket == "" || !r.hasNodeFiles() || r.otherKubeletRuns() {
 		return nil, nil // nothing is ours, or another cluster's kubelet uses the runtime now
 	}
 	found, err := runtime.Describe(ctx, socket)
@@ -238,9 +238,9 @@ func (r *Reset) settle(ctx context.Context) {
 	}
 }
 
-// holdsNode reports whether the node's directories still contain any of its files.
-func (r *Reset) holdsNode() bool {
-	return reset.Holds(r.Config.DataDir, ownedIn(r.Config.DataDir)) || reset.Holds(r.Config.StateDir, ownedIn(r.Config.StateDir))
+// hasNodeFiles reports whether the node's directories still contain any of its files.
+func (r *Reset) hasNodeFiles() bool {
+	return reset.Contains(r.Config.DataDir, ownedIn(r.Config.DataDir)) || reset.Contains(r.Config.StateDir, ownedIn(r.Config.StateDir))
 }
 
 // shared lists leftovers in the paths that every Kubernetes node uses. It lists nothing if another
@@ -309,7 +309,7 @@ func (r *Reset) mounts() ([]reset.Item, error) {
 func (r *Reset) directories() []reset.Item {
 	var items []reset.Item
 	add := func(what, dir string) {
-		if ours := ownedIn(dir); reset.Holds(dir, ours) {
+		if ours := ownedIn(dir); reset.Contains(dir, ours) {
 			items = append(items, reset.Item{Name: what, Remove: func(context.Context) error {
 				// Remove the marker files last, so that a retry still recognizes the directory.
 				if err := reset.RemoveTree(dir, func(name string) bool { return ours(name) && !isMarkerFile(name) }); err != nil {
@@ -359,7 +359,7 @@ func (r *Reset) clusterCIDRs(plugin string) []netip.Prefix {
 	if m, err := r.Config.loadMembership(); err == nil && m != nil {
 		known = append(known, m.ClusterCIDR.All()...)
 	}
-	if len(known) == 0 && r.holdsNode() {
+	if len(known) == 0 && r.hasNodeFiles() {
 		return r.Config.ClusterCIDR.All()
 	}
 	return known

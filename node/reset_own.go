@@ -50,7 +50,7 @@ func isOwnDirectory(names []string) bool { return slices.ContainsFunc(names, isM
 // not a node's directory, no entry does, whatever its name.
 func ownedIn(dir string) func(name string) bool {
 	usual := DefaultConfig()
-	if !reset.Holds(dir, isMarkerFile) && dir != usual.DataDir && dir != usual.StateDir {
+	if !reset.Contains(dir, isMarkerFile) && dir != usual.DataDir && dir != usual.StateDir {
 		return func(string) bool { return false }
 	}
 	before := reset.ReadDirectories(filepath.Join(dir, directoriesFile))[dir]
@@ -62,7 +62,7 @@ func ownedIn(dir string) func(name string) bool {
 // as bin may have existed before them.
 func checkShared(dir string) error {
 	usual := DefaultConfig()
-	if dir == usual.DataDir || dir == usual.StateDir || !reset.Holds(dir, isMarkerFile) || exists(filepath.Join(dir, directoriesFile)) {
+	if dir == usual.DataDir || dir == usual.StateDir || !reset.Contains(dir, isMarkerFile) || exists(filepath.Join(dir, directoriesFile)) {
 		return nil
 	}
 	entries, err := os.ReadDir(dir)

@@ -27,7 +27,7 @@ func TestMembersThatNeverStartedAreNotLost(t *testing.T) {
 		t.Errorf("judged are %v", names)
 	}
 	judged := judge(now, testRules, arrived([]NodeHealth{members[0], members[2], members[3]}, nodes), nil)
-	if names, _ := held(judged); len(names) > 0 {
+	if names, _ := massFailureNodes(judged); len(names) > 0 {
 		t.Errorf("pods of %v wait, which never were there", names)
 	}
 }

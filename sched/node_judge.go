@@ -180,9 +180,9 @@ func soonest(out map[string]judgement, name string, at time.Time) {
 	}
 }
 
-// held returns the sorted names of the nodes whose pods wait because of a mass failure, and when
+// massFailureNodes returns the sorted names of the nodes whose pods wait because of a mass failure, and when
 // the first wait ends.
-func held(judged map[string]judgement) (names []string, until time.Time) {
+func massFailureNodes(judged map[string]judgement) (names []string, until time.Time) {
 	for name, j := range judged {
 		if j.verdict != VerdictMassFailure {
 			continue

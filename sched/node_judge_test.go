@@ -123,7 +123,7 @@ func manyDead(n, dead int, when float64) string {
 }
 
 func manyMatch(judged map[string]judgement, want string) bool {
-	names, _ := held(judged)
+	names, _ := massFailureNodes(judged)
 	return want == "held" && len(names) == 12 || want == "given up" && len(names) == 0
 }
 

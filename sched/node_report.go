@@ -14,7 +14,7 @@ import (
 // publish reports changes in the log, in Events and to Config.Report.
 func (nc *nodeController) publish(now time.Time, members []NodeHealth, judged map[string]judgement, lost map[string]lostPods) {
 	report := Report{Term: nc.report.Term, Since: nc.report.Since, Volumes: slices.Sorted(slices.Values(nc.strandedLines))}
-	report.Held, report.Until = held(judged)
+	report.Held, report.Until = massFailureNodes(judged)
 	if len(report.Held) > 0 && !slices.Equal(report.Held, nc.report.Held) {
 		nc.log.Warn("most nodes were lost at once: pods that may run twice are replaced, the others wait for their nodes",
 			"nodes", report.Held, "until", report.Until.Format(time.DateTime))

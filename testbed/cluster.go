@@ -41,9 +41,9 @@ type Config struct {
 	// CheckNode reports whether a node works, once its daemon has reported ready. Nil skips the
 	// check.
 	CheckNode func(ctx context.Context, c *Cluster, node string) (bool, error)
-	// CheckWhole reports whether the nodes form one cluster, once all have joined. Nil skips the
+	// CheckOneCluster reports whether the nodes form one cluster, once all have joined. Nil skips the
 	// check.
-	CheckWhole func(ctx context.Context, c *Cluster, nodes []string) (bool, error)
+	CheckOneCluster func(ctx context.Context, c *Cluster, nodes []string) (bool, error)
 	// Disk is the size in bytes of each node's separate data disk, which Fill and SlowDown need.
 	// With zero, the data is in a directory on the host.
 	Disk int64
@@ -58,15 +58,15 @@ type Config struct {
 // DefaultConfig returns the Config for a Moot cluster in dir with the binaries in bin.
 func DefaultConfig(dir, bin string) Config {
 	return Config{
-		Dir:          dir,
-		Bin:          bin,
-		Daemon:       []string{"moot", "up"},
-		Port:         7443,
-		TokenCommand: []string{"moot", "token", "create"},
-		CheckNode:    NodeReady,
-		CheckWhole:   OneCluster,
-		ReadyTimeout: 5 * time.Minute,
-		Subnet:       netip.MustParsePrefix("10.77.0.0/24"),
+		Dir:             dir,
+		Bin:             bin,
+		Daemon:          []string{"moot", "up"},
+		Port:            7443,
+		TokenCommand:    []string{"moot", "token", "create"},
+		CheckNode:       NodeReady,
+		CheckOneCluster: OneCluster,
+		ReadyTimeout:    5 * time.Minute,
+		Subnet:          netip.MustParsePrefix("10.77.0.0/24"),
 	}
 }
 
@@ -98,8 +98,8 @@ func (c Config) Validate() error {
 // Cluster is a handle for the cluster in a directory. The cluster need not exist. Several processes
 // may call its methods at once; changes are serialized.
 type Cluster struct {
-	cfg  Config
-	tell sync.Mutex // guards Progress, because nodes are awaited concurrently
+	cfg        Config
+	progressMu sync.Mutex // guards Progress, because nodes are awaited concurrently
 }
 
 // New returns a handle. It has no side effects.
@@ -114,8 +114,8 @@ func New(cfg Config) (*Cluster, error) {
 }
 
 func (c *Cluster) progress(format string, args ...any) {
-	c.tell.Lock()
-	defer c.tell.Unlock()
+	c.progressMu.Lock()
+	defer c.progressMu.Unlock()
 	_, _ = fmt.Fprintf(c.cfg.Progress, format+"\n", args...)
 }
 

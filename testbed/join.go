@@ -38,10 +38,10 @@ func (c *Cluster) startFirstTime(ctx context.Context, s *state) error {
 	if err := sideBySide(ctx, names[1:], ready); err != nil {
 		return err
 	}
-	if len(names) == 1 || s.Standalone || c.cfg.CheckWhole == nil {
+	if len(names) == 1 || s.Standalone || c.cfg.CheckOneCluster == nil {
 		return nil
 	}
-	if err := c.WaitWhole(ctx, names); err != nil {
+	if err := c.WaitOneCluster(ctx, names); err != nil {
 		return err
 	}
 	c.progress("%d nodes are one cluster after %.1f s", len(names), time.Since(begin).Seconds())
@@ -118,12 +118,12 @@ func (c *Cluster) token(ctx context.Context, node string) (string, error) {
 	return token, nil
 }
 
-// WaitWhole waits until the nodes form one cluster.
-func (c *Cluster) WaitWhole(ctx context.Context, nodes []string) error {
+// WaitOneCluster waits until the nodes form one cluster.
+func (c *Cluster) WaitOneCluster(ctx context.Context, nodes []string) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, c.cfg.ReadyTimeout, fmt.Errorf("not one cluster after %s", c.cfg.ReadyTimeout))
 	defer cancel()
 	err := poll(ctx, 200*time.Millisecond, "wait for one cluster of "+strings.Join(nodes, ", "), func() (bool, error) {
-		return c.cfg.CheckWhole(ctx, c, nodes)
+		return c.cfg.CheckOneCluster(ctx, c, nodes)
 	})
 	if cause := context.Cause(ctx); err != nil && cause != nil {
 		return fmt.Errorf("wait for one cluster of %s: %w", strings.Join(nodes, ", "), cause)

@@ -10,7 +10,7 @@ import (
 
 // joining makes the stand-ins of a cluster join each other.
 func joining(cfg *Config) {
-	cfg.Standalone, cfg.Port, cfg.CheckWhole = false, 7000, nil
+	cfg.Standalone, cfg.Port, cfg.CheckOneCluster = false, 7000, nil
 	cfg.TokenCommand = []string{cfg.Daemon[0], "stand-in-token"}
 }
 

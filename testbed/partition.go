@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cutTable is the nftables table, in the bridge's namespace, whose rules
+// partitionTable is the nftables table, in the bridge's namespace, whose rules
 // drop frames between ports.
-const cutTable = "testbed-cut"
+const partitionTable = "testbed-cut"
 
 // Cut partitions two sets of nodes, in addition to earlier partitions. It drops every frame between
 // them in both directions, including those of open connections and tunnels. It returns when the
@@ -47,13 +47,13 @@ func (c *Cluster) cut(ctx context.Context, a, b []string, oneWay bool) error {
 				if x == y {
 					return fmt.Errorf("partition: %s is on both sides", x)
 				}
-				s.addCut(x, y, oneWay)
+				s.addPartition(x, y, oneWay)
 			}
 		}
 		if err := c.save(s); err != nil {
 			return err
 		}
-		if err := c.applyCuts(s); err != nil {
+		if err := c.applyPartitions(s); err != nil {
 			return err
 		}
 		return c.verify(ctx, s, s.Cuts, false)
@@ -78,7 +78,7 @@ func (c *Cluster) Lose(_ context.Context, percent int, nodes ...string) error {
 		if err := c.save(s); err != nil {
 			return err
 		}
-		return c.applyCuts(s)
+		return c.applyPartitions(s)
 	})
 }
 
@@ -93,7 +93,7 @@ func (c *Cluster) Heal(ctx context.Context) error {
 		}
 		healed := s.Cuts
 		s.Cuts, s.Loss = nil, nil
-		if err := c.applyCuts(s); err != nil {
+		if err := c.applyPartitions(s); err != nil {
 			return err
 		}
 		if err := c.save(s); err != nil {
@@ -103,8 +103,8 @@ func (c *Cluster) Heal(ctx context.Context) error {
 	})
 }
 
-// applyCuts replaces the rules in one transaction.
-func (c *Cluster) applyCuts(s *state) error {
+// applyPartitions replaces the rules in one transaction.
+func (c *Cluster) applyPartitions(s *state) error {
 	ns, err := netns.GetFromPath(c.bridgeFile())
 	if err != nil {
 		return fmt.Errorf("apply partitions: %w", err)
@@ -115,10 +115,10 @@ func (c *Cluster) applyCuts(s *state) error {
 		return fmt.Errorf("apply partitions: %w", err)
 	}
 	// Add the table first, so that the delete succeeds even if it did not exist.
-	table := conn.AddTable(&nftables.Table{Name: cutTable, Family: nftables.TableFamilyBridge})
+	table := conn.AddTable(&nftables.Table{Name: partitionTable, Family: nftables.TableFamilyBridge})
 	conn.DelTable(table)
 	if len(s.Cuts)+len(s.Loss) > 0 {
-		table = conn.AddTable(&nftables.Table{Name: cutTable, Family: nftables.TableFamilyBridge})
+		table = conn.AddTable(&nftables.Table{Name: partitionTable, Family: nftables.TableFamilyBridge})
 		chain := conn.AddChain(&nftables.Chain{
 			Name: "forward", Table: table, Type: nftables.ChainTypeFilter,
 			Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter,
@@ -141,7 +141,7 @@ func (c *Cluster) applyCuts(s *state) error {
 }
 
 // rules returns the rules that drop frames between the pair's ports, with and without a delay.
-func (p cutPair) rules() (all [][]expr.Any) {
+func (p partitionedPair) rules() (all [][]expr.Any) {
 	for _, a := range []string{p.A, farTap(p.A)} {
 		for _, b := range []string{p.B, farTap(p.B)} {
 			if p.OneWay {
@@ -191,7 +191,7 @@ func ifname(s string) []byte {
 
 // verify probes each pair of nodes that are on and plugged in, until the result equals connected. A
 // connection needs both directions, so it also detects one-way partitions.
-func (c *Cluster) verify(ctx context.Context, s *state, pairs []cutPair, connected bool) error {
+func (c *Cluster) verify(ctx context.Context, s *state, pairs []partitionedPair, connected bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)

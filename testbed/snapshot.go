@@ -12,7 +12,7 @@ import (
 // Snapshot copies the store of a node that is off. It returns a function that restores the copy;
 // the node must be off then too. Like a hypervisor's disk rollback, the restore keeps the inodes of
 // files and directories that still exist. The copy is stored next to the node's disk.
-func (c *Cluster) Snapshot(ctx context.Context, node string) (putBack func(context.Context) error, err error) {
+func (c *Cluster) Snapshot(ctx context.Context, node string) (rollBack func(context.Context) error, err error) {
 	store, kept := c.File(node, "var/lib/moot/store"), c.path("nodes", node, "snapshot")
 	err = c.whileOff(ctx, node, func() error {
 		return errors.Join(os.RemoveAll(kept), os.CopyFS(kept, os.DirFS(store)))

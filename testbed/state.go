@@ -33,7 +33,7 @@ type state struct {
 	Nodes      []*nodeState      `json:"nodes"`
 	Registries []*registryState  `json:"registries,omitempty"`
 	Machines   []*machineState   `json:"machines,omitempty"`
-	Cuts       []cutPair         `json:"cuts,omitempty"`
+	Cuts       []partitionedPair `json:"cuts,omitempty"`
 	Loss       map[string]int    `json:"loss,omitempty"` // percentage of each node's frames to drop
 }
 
@@ -77,9 +77,9 @@ type machineState struct {
 	Process process    `json:"process"`
 }
 
-// cutPair is a pair of partitioned nodes, with A < B. In a one-way partition, B receives nothing
+// partitionedPair is a pair of partitioned nodes, with A < B. In a one-way partition, B receives nothing
 // from A.
-type cutPair struct {
+type partitionedPair struct {
 	A      string `json:"a"`
 	B      string `json:"b"`
 	OneWay bool   `json:"oneWay,omitempty"`
@@ -113,11 +113,11 @@ func (s *state) valid() error {
 	return nil
 }
 
-// addCut records a pair once. The order matters only if it is one-way.
-func (s *state) addCut(a, b string, oneWay bool) {
-	p := cutPair{A: min(a, b), B: max(a, b)}
+// addPartition records a pair once. The order matters only if it is one-way.
+func (s *state) addPartition(a, b string, oneWay bool) {
+	p := partitionedPair{A: min(a, b), B: max(a, b)}
 	if oneWay {
-		p = cutPair{A: a, B: b, OneWay: true}
+		p = partitionedPair{A: a, B: b, OneWay: true}
 	}
 	if !slices.Contains(s.Cuts, p) {
 		s.Cuts = append(s.Cuts, p)

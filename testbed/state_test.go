@@ -42,9 +42,9 @@ func TestStateRoundTrip(t *testing.T) {
 		Sysctls: map[string]string{"vm.panic_on_oom": "0"},
 		Nodes:   []*nodeState{{Name: "n1", Addr: netip.MustParseAddr("10.77.0.11"), Init: process{PID: 7, Start: 8}}},
 	}
-	s.addCut("n2", "n1", false)
-	s.addCut("n1", "n2", false)
-	s.addCut("n2", "n1", true)
+	s.addPartition("n2", "n1", false)
+	s.addPartition("n1", "n2", false)
+	s.addPartition("n2", "n1", true)
 	if err := c.save(s); err != nil {
 		t.Fatal(err)
 	}

@@ -33,7 +33,7 @@ to rejoin. To stop a node temporarily, stop the daemon instead.`,
 			if err := node.AwaitStop(cmd.Context(), opts.DataDir); err != nil {
 				return err
 			}
-			if opts.HoldsKeys() {
+			if opts.HasKeys() {
 				return fmt.Errorf("this node left the cluster, but keys are still in %s: run moot reset", opts.DataDir)
 			}
 			fmt.Printf("left the cluster; its keys and objects are deleted here, and moot reset removes the rest of %s\n", opts.DataDir)

@@ -17,30 +17,30 @@ import (
 	"github.com/mootkube/moot/node"
 )
 
-// livesVariable makes the test binary act as a daemon that restarts this many times and then stops.
+// restartsVariable makes the test binary act as a daemon that restarts this many times and then stops.
 // With "asked", it gets a stop signal just when it has to restart.
-const livesVariable = "MOOT_TEST_LIVES"
+const restartsVariable = "MOOT_TEST_RESTARTS"
 
 func TestMain(m *testing.M) {
-	if lives := os.Getenv(livesVariable); lives != "" {
-		os.Exit(run(func(context.Context) error { return daemonOfTest(lives) }))
+	if restarts := os.Getenv(restartsVariable); restarts != "" {
+		os.Exit(run(func(context.Context) error { return daemonOfTest(restarts) }))
 	}
 	os.Exit(m.Run())
 }
 
 // daemonOfTest imitates moot up with a node that becomes ready and then has to restart.
-func daemonOfTest(lives string) error {
+func daemonOfTest(restarts string) error {
 	environment := os.Environ()
 	notifier, err := node.TakeNotifier()
 	if err == nil {
 		err = notifier.Send("READY=1")
 	}
 	cause := error(nil)
-	if os.Getenv(startsVariable) != lives {
+	if os.Getenv(startsVariable) != restarts {
 		cause = node.ErrStartAgain
 	}
 	err = errors.Join(err, notifier.SendEnd(cause, time.Second))
-	if lives == "asked" {
+	if restarts == "asked" {
 		err = errors.Join(err, syscall.Kill(os.Getpid(), syscall.SIGTERM))
 	}
 	if cause != nil && err == nil {
@@ -50,7 +50,7 @@ func daemonOfTest(lives string) error {
 }
 
 // runDaemonOfTest returns the messages that systemd receives until the daemon exits.
-func runDaemonOfTest(t *testing.T, lives string) []string {
+func runDaemonOfTest(t *testing.T, restarts string) []string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "notify")
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
@@ -59,10 +59,10 @@ func runDaemonOfTest(t *testing.T, lives string) []string {
 	}
 	defer func() { _ = manager.Close() }()
 	daemon := exec.CommandContext(t.Context(), os.Args[0])
-	daemon.Env = append(os.Environ(), livesVariable+"="+lives, "NOTIFY_SOCKET="+path)
+	daemon.Env = append(os.Environ(), restartsVariable+"="+restarts, "NOTIFY_SOCKET="+path)
 	out, err := daemon.CombinedOutput()
 	// A stop signal at this moment may kill it.
-	if err != nil && (lives != "asked" || !strings.Contains(err.Error(), "terminated")) {
+	if err != nil && (restarts != "asked" || !strings.Contains(err.Error(), "terminated")) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	var lastPrinted []string

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// stampLogicalBits is the number of timestamp bits that count events within one microsecond. The
+// timestampLogicalBits is the number of timestamp bits that count events within one microsecond. The
 // counter overflows into the microseconds, which preserves the order.
-const stampLogicalBits = 12
+const timestampLogicalBits = 12
 
 // Timestamp is a reading of a hybrid logical clock: microseconds since the Unix epoch in the high 52
 // bits, a counter in the low 12. Timestamps compare as integers. See Kulkarni et al., "Logical
@@ -18,16 +18,16 @@ type Timestamp uint64
 // TimestampAt returns the first timestamp in the microsecond of t. It clamps t to the supported range,
 // which ends in 2112.
 func TimestampAt(t time.Time) Timestamp {
-	us := min(max(t.UnixMicro(), 0), 1<<(64-stampLogicalBits)-1)
-	return Timestamp(us) << stampLogicalBits
+	us := min(max(t.UnixMicro(), 0), 1<<(64-timestampLogicalBits)-1)
+	return Timestamp(us) << timestampLogicalBits
 }
 
 // Time returns the physical part of the timestamp.
-func (s Timestamp) Time() time.Time { return time.UnixMicro(int64(s >> stampLogicalBits)) }
+func (s Timestamp) Time() time.Time { return time.UnixMicro(int64(s >> timestampLogicalBits)) }
 
 // String returns the physical time and the counter.
 func (s Timestamp) String() string {
-	return fmt.Sprintf("%s+%d", s.Time().UTC().Format("2006-01-02T15:04:05.000000Z"), s&(1<<stampLogicalBits-1))
+	return fmt.Sprintf("%s+%d", s.Time().UTC().Format("2006-01-02T15:04:05.000000Z"), s&(1<<timestampLogicalBits-1))
 }
 
 // ErrDrift reports a timestamp that is too far ahead of the local clock.

@@ -28,7 +28,7 @@ const (
 	fieldDeleted
 	fieldOrigin
 	fieldSeq
-	fieldStamp
+	fieldTimestamp
 	_ // reserved: the parent's origin, sequence and timestamp before format 2
 	_
 	_
@@ -62,7 +62,7 @@ func appendHeader(b []byte, r *Record, local bool) []byte {
 	}
 	b = appendFixed(b, fieldOrigin, uint64(r.Dot.Origin))
 	b = appendVarint(b, fieldSeq, r.Dot.Seq)
-	b = appendFixed(b, fieldStamp, uint64(r.Timestamp))
+	b = appendFixed(b, fieldTimestamp, uint64(r.Timestamp))
 	if local {
 		b = appendFixed(b, fieldCreate, uint64(r.Create))
 		b = appendFixed(b, fieldMod, uint64(r.Mod))
@@ -233,7 +233,7 @@ func (r *Record) setNumber(num protowire.Number, v uint64, fixed bool) (bool, er
 	switch num {
 	case fieldOrigin:
 		r.Dot.Origin = Origin(v)
-	case fieldStamp:
+	case fieldTimestamp:
 		r.Timestamp = Timestamp(v)
 	case fieldCreate:
 		r.Create = Revision(v)

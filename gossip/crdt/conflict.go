@@ -163,10 +163,10 @@ func childValue(n *node, form, name string) *node {
 func (j *joiner) note(at []step, rule string, lost, kept *node, lostBy, keptBy tag) {
 	c := Conflict{Key: j.key, UID: j.uid, Path: pathString(at), Rule: rule}
 	if !lostBy.constant() {
-		c.LostBy, c.LostAt = lostBy.dot, lostBy.stamp
+		c.LostBy, c.LostAt = lostBy.dot, lostBy.timestamp
 	}
 	if !keptBy.constant() {
-		c.KeptBy, c.KeptAt = keptBy.dot, keptBy.stamp
+		c.KeptBy, c.KeptAt = keptBy.dot, keptBy.timestamp
 	}
 	if lost != nil {
 		c.Lost = lost.append(nil)
@@ -182,7 +182,7 @@ func (j *joiner) noteOpaque(lose, win *incarnation) {
 	by, kept := newest(lose.writers, nil), newest(win.writers, nil)
 	j.conflicts = append(j.conflicts, Conflict{
 		Key: j.key, UID: j.uid, Rule: RuleNewest, Lost: rawJSON(lose.value), Kept: rawJSON(win.value),
-		LostBy: by.dot, KeptBy: kept.dot, LostAt: by.stamp, KeptAt: kept.stamp,
+		LostBy: by.dot, KeptBy: kept.dot, LostAt: by.timestamp, KeptAt: kept.timestamp,
 	})
 }
 
@@ -207,7 +207,7 @@ func (j *joiner) noteHidden(l, kept *incarnation) {
 	by, older := newest(l.writers, nil), newest(kept.writers, nil)
 	j.conflicts = append(j.conflicts, Conflict{
 		Key: j.key, UID: l.uid, Rule: RuleOldest, Lost: rawJSON(l.value), Kept: rawJSON(kept.value),
-		LostBy: by.dot, KeptBy: older.dot, LostAt: by.stamp, KeptAt: older.stamp,
+		LostBy: by.dot, KeptBy: older.dot, LostAt: by.timestamp, KeptAt: older.timestamp,
 	})
 }
 
@@ -219,7 +219,7 @@ func (j *joiner) noteDeleted(l *incarnation, seen Vector) {
 	if by.isZero() || l.changedOnly(withDeletion, seen) {
 		return
 	}
-	c := Conflict{Key: j.key, UID: l.uid, Rule: RuleDeleted, Lost: rawJSON(l.value), LostBy: by.dot, LostAt: by.stamp}
+	c := Conflict{Key: j.key, UID: l.uid, Rule: RuleDeleted, Lost: rawJSON(l.value), LostBy: by.dot, LostAt: by.timestamp}
 	if l.changedOnly(withStatus, seen) {
 		c.Path = ".status"
 		c.Lost = nil

@@ -12,7 +12,7 @@ func (r *Record) CreatedAt() Timestamp {
 	if err != nil || s.visible < 0 {
 		return r.Timestamp
 	}
-	return s.incarnations[s.visible].created.stamp
+	return s.incarnations[s.visible].created.timestamp
 }
 
 // Seen returns the version vector of the key.

@@ -23,7 +23,7 @@ func constantTag(content []byte, seq uint64) tag {
 }
 
 // constant reports whether the tag comes from constantTag and not from a write.
-func (t tag) constant() bool { return t.stamp == 0 && !t.isZero() }
+func (t tag) constant() bool { return t.timestamp == 0 && !t.isZero() }
 
 // newSharedIncarnation returns the incarnation for a create with a shared UID. Its top-level
 // fields, except metadata, are tagged by content. Equal creates can therefore be joined field by

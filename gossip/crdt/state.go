@@ -7,12 +7,12 @@ import (
 
 // tag is a dot with its timestamp. Tags order writes; the zero tag comes first.
 type tag struct {
-	stamp Timestamp
-	dot   Dot
+	timestamp Timestamp
+	dot       Dot
 }
 
 func (t tag) compare(u tag) int {
-	return cmp.Or(cmp.Compare(t.stamp, u.stamp), cmp.Compare(t.dot.Origin, u.dot.Origin), cmp.Compare(t.dot.Seq, u.dot.Seq))
+	return cmp.Or(cmp.Compare(t.timestamp, u.timestamp), cmp.Compare(t.dot.Origin, u.dot.Origin), cmp.Compare(t.dot.Seq, u.dot.Seq))
 }
 
 func (t tag) isZero() bool { return t == tag{} }
@@ -201,7 +201,7 @@ func (s *state) appendIncarnations(b []byte) []byte {
 func appendTag(b []byte, t tag) []byte {
 	b = binary.BigEndian.AppendUint64(b, uint64(t.dot.Origin))
 	b = binary.AppendUvarint(b, t.dot.Seq)
-	return binary.BigEndian.AppendUint64(b, uint64(t.stamp))
+	return binary.BigEndian.AppendUint64(b, uint64(t.timestamp))
 }
 
 func appendBlob[T string | []byte](b []byte, v T) []byte {
@@ -211,7 +211,7 @@ func appendBlob[T string | []byte](b []byte, v T) []byte {
 
 func (r *reader) tag() tag {
 	t := r.anyTag()
-	if r.err == nil && t.stamp == 0 {
+	if r.err == nil && t.timestamp == 0 {
 		r.fail("empty timestamp")
 	}
 	return t
@@ -219,7 +219,7 @@ func (r *reader) tag() tag {
 
 // anyTag reads a tag that may be a constant one.
 func (r *reader) anyTag() tag {
-	t := tag{dot: Dot{Origin: Origin(r.uint64()), Seq: r.uvarint()}, stamp: Timestamp(r.uint64())}
+	t := tag{dot: Dot{Origin: Origin(r.uint64()), Seq: r.uvarint()}, timestamp: Timestamp(r.uint64())}
 	if r.err == nil && (t.dot.Origin == 0 || t.dot.Seq == 0) {
 		r.fail("empty dot")
 	}
@@ -337,8 +337,8 @@ func (r *reader) incarnation(s *state) *incarnation {
 func (s *state) maxStamp() Timestamp {
 	var h Timestamp
 	for _, l := range s.incarnations {
-		h = max(h, l.created.stamp)
-		l.writers.each(func(t *tag) { h = max(h, t.stamp) })
+		h = max(h, l.created.timestamp)
+		l.writers.each(func(t *tag) { h = max(h, t.timestamp) })
 	}
 	return h
 }

@@ -4,11 +4,11 @@ import "slices"
 
 // Put returns the record for a local write of value. current is the key's record, or nil if the key
 // was never written. ch is the result of [DescribeChange] for the two values. dot must be new. Put
-// raises stamp above all timestamps in current, and deletes hidden incarnations.
+// raises timestamp above all timestamps in current, and deletes hidden incarnations.
 //
 // The caller fills in revisions, version and lease.
-func Put(current *Record, key, value []byte, dot Dot, stamp Timestamp, ch Change) *Record {
-	s, stamp := nextState(current, dot, stamp)
+func Put(current *Record, key, value []byte, dot Dot, timestamp Timestamp, ch Change) *Record {
+	s, timestamp := nextState(current, dot, timestamp)
 	if ch.isZero() {
 		var old []byte
 		if current != nil {
@@ -17,7 +17,7 @@ func Put(current *Record, key, value []byte, dot Dot, stamp Timestamp, ch Change
 		ch = DescribeChange(old, value, nil)
 		ch.Paths = nil
 	}
-	now := tag{stamp, dot}
+	now := tag{timestamp, dot}
 	var next *incarnation
 	switch {
 	case s.visible >= 0 && s.incarnations[s.visible].uid == ch.UID:
@@ -32,7 +32,7 @@ func Put(current *Record, key, value []byte, dot Dot, stamp Timestamp, ch Change
 	}
 	next.seen = s.seen
 	s.incarnations, s.visible, s.joined = []*incarnation{next}, 0, false
-	r := &Record{Key: key, Dot: dot, Timestamp: stamp}
+	r := &Record{Key: key, Dot: dot, Timestamp: timestamp}
 	s.fillRecord(r)
 	return r
 }
@@ -63,20 +63,20 @@ func (l *incarnation) write(next *incarnation, ch Change) *incarnation {
 
 // Delete returns the record for a local delete of key. current is the key's record, or nil if the
 // key was never written. All incarnations of the key are deleted.
-func Delete(current *Record, key []byte, dot Dot, stamp Timestamp) *Record {
-	s, stamp := nextState(current, dot, stamp)
+func Delete(current *Record, key []byte, dot Dot, timestamp Timestamp) *Record {
+	s, timestamp := nextState(current, dot, timestamp)
 	s.markDeleted(s.incarnations, nil)
 	s.incarnations, s.visible, s.joined = nil, -1, false
-	r := &Record{Key: key, Dot: dot, Timestamp: stamp}
+	r := &Record{Key: key, Dot: dot, Timestamp: timestamp}
 	s.fillRecord(r)
 	return r
 }
 
 // nextState returns the state of current with dot added to its version vector, and the timestamp
 // for that change.
-func nextState(current *Record, dot Dot, stamp Timestamp) (*state, Timestamp) {
+func nextState(current *Record, dot Dot, timestamp Timestamp) (*state, Timestamp) {
 	if current == nil {
-		return &state{seen: Vector{dot.Origin: dot.Seq}, visible: -1}, max(stamp, 1)
+		return &state{seen: Vector{dot.Origin: dot.Seq}, visible: -1}, max(timestamp, 1)
 	}
 	s, err := decodeState(current)
 	if err != nil {
@@ -88,5 +88,5 @@ func nextState(current *Record, dot Dot, stamp Timestamp) (*state, Timestamp) {
 		}
 	}
 	s.seen.Note(dot)
-	return s, max(stamp, current.Timestamp+1, s.maxStamp()+1)
+	return s, max(timestamp, current.Timestamp+1, s.maxStamp()+1)
 }

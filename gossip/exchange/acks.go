@@ -50,8 +50,8 @@ func newAcks(wait time.Duration) *Acks {
 	return &Acks{wait: wait, news: wake.New(), peers: make(map[string]*peerState)}
 }
 
-// Hold calls release once revision rev is acknowledged or is no longer worth waiting for.
-func (q *Acks) Hold(rev int64, release func()) {
+// AfterAck calls release once revision rev is acknowledged or is no longer worth waiting for.
+func (q *Acks) AfterAck(rev int64, release func()) {
 	q.mu.Lock()
 	switch {
 	case q.closed || !q.waitableLocked():

@@ -8,14 +8,14 @@ import (
 func TestAcks(t *testing.T) {
 	q := newAcks(time.Hour)
 	released := map[int64]bool{}
-	hold := func(rev int64) { q.Hold(rev, func() { released[rev] = true }) }
-	hold(1)
+	write := func(rev int64) { q.AfterAck(rev, func() { released[rev] = true }) }
+	write(1)
 	if !released[1] {
 		t.Error("a writer waits though there is no peer")
 	}
 	detach := q.attach("p")
-	hold(2)
-	hold(3)
+	write(2)
+	write(3)
 	q.ack("p", 2)
 	if !released[2] || released[3] {
 		t.Errorf("after an ack of 2: %v", released)
@@ -25,17 +25,17 @@ func TestAcks(t *testing.T) {
 		t.Error("a writer waits for a peer that is not live")
 	}
 	q.SetLive(map[string]bool{"p": true})
-	hold(4)
+	write(4)
 	q.expire(time.Now().Add(2 * time.Hour))
 	if !released[4] {
 		t.Error("a writer waits for ever")
 	}
-	hold(5)
+	write(5)
 	if !released[5] {
 		t.Error("a writer waits for a peer that was passed over")
 	}
 	q.ack("p", 5)
-	hold(6)
+	write(6)
 	if released[6] {
 		t.Error("a peer that has caught up is not waited for")
 	}

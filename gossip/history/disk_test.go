@@ -98,8 +98,8 @@ func TestLeadersDiskIsFull(t *testing.T) {
 func TestLeadersDiskHangs(t *testing.T) {
 	leader, other := onDisks(t, 3)
 	leader.disk.hangs.Lock()
-	mended := sync.OnceFunc(leader.disk.hangs.Unlock)
-	defer mended()
+	healed := sync.OnceFunc(leader.disk.hangs.Unlock)
+	defer healed()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := other.put(ctx, "/k", "1"); !errors.Is(err, store.ErrUnknownOutcome) {
@@ -108,7 +108,7 @@ func TestLeadersDiskHangs(t *testing.T) {
 	if _, err := other.put(ctx, "/k", "2"); err != nil {
 		t.Errorf("the next write: %v", err)
 	}
-	mended()
+	healed()
 	eventually(t, "all are members again", func() bool { return leader.c.united(leader.c.nodes...) })
 	if got := leader.get("/k"); got != "2" {
 		t.Errorf("the one whose disk hung reads %s", got)
@@ -120,13 +120,13 @@ func TestLeadersDiskHangs(t *testing.T) {
 func TestFollowersDiskHangs(t *testing.T) {
 	leader, other := onDisks(t, 2)
 	other.disk.hangs.Lock()
-	mended := sync.OnceFunc(other.disk.hangs.Unlock)
-	defer mended()
+	healed := sync.OnceFunc(other.disk.hangs.Unlock)
+	defer healed()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := leader.put(ctx, "/k", "1"); err != nil {
 		t.Errorf("a write: %v", err)
 	}
-	mended()
+	healed()
 	eventually(t, "all are members again", func() bool { return leader.c.united(leader.c.nodes...) })
 }

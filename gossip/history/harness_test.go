@@ -23,22 +23,22 @@ import (
 // unplugged cable. The pending data arrives when the link is repaired.
 type network struct {
 	mu     sync.Mutex
-	cut    map[[2]string]bool
-	mended chan struct{} // closed when links change
+	down   map[[2]string]bool
+	healed chan struct{} // closed when links change
 }
 
-func (n *network) set(a, b string, cut bool) {
+func (n *network) set(a, b string, down bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.cut[[2]string{min(a, b), max(a, b)}] = cut
-	close(n.mended)
-	n.mended = make(chan struct{})
+	n.down[[2]string{min(a, b), max(a, b)}] = down
+	close(n.healed)
+	n.healed = make(chan struct{})
 }
 
-func (n *network) isCut(a, b string) (bool, <-chan struct{}) {
+func (n *network) isDown(a, b string) (bool, <-chan struct{}) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.cut[[2]string{min(a, b), max(a, b)}], n.mended
+	return n.down[[2]string{min(a, b), max(a, b)}], n.healed
 }
 
 // cable is one end of a connection.
@@ -75,8 +75,8 @@ func (w *cable) SetDeadline(t time.Time) error {
 func (w *cable) Read(b []byte) (int, error) {
 	n, err := w.Conn.Read(b)
 	for {
-		cut, mended := w.net.isCut(w.a, w.b)
-		if !cut || err != nil {
+		down, healed := w.net.isDown(w.a, w.b)
+		if !down || err != nil {
 			return n, err
 		}
 		w.mu.Lock()
@@ -87,7 +87,7 @@ func (w *cable) Read(b []byte) (int, error) {
 			late = time.After(time.Until(until))
 		}
 		select {
-		case <-mended:
+		case <-healed:
 		case <-w.closed:
 			return 0, net.ErrClosed
 		case <-late:
@@ -125,12 +125,12 @@ type cluster struct {
 
 // reaches reports whether two nodes reach each other, as the membership sees it.
 func (c *cluster) reaches(a, b *node) bool {
-	if cut, _ := c.net.isCut(a.name, b.name); !cut {
+	if down, _ := c.net.isDown(a.name, b.name); !down {
 		return true
 	}
 	for _, n := range c.nodes {
-		one, _ := c.net.isCut(a.name, n.name)
-		two, _ := c.net.isCut(n.name, b.name)
+		one, _ := c.net.isDown(a.name, n.name)
+		two, _ := c.net.isDown(n.name, b.name)
 		if c.linked && n.up && n != a && n != b && !one && !two {
 			return true
 		}
@@ -139,7 +139,7 @@ func (c *cluster) reaches(a, b *node) bool {
 }
 
 func newCluster(t *testing.T, n int) *cluster {
-	c := &cluster{t: t, net: &network{cut: map[[2]string]bool{}, mended: make(chan struct{})}}
+	c := &cluster{t: t, net: &network{down: map[[2]string]bool{}, healed: make(chan struct{})}}
 	for i := range n {
 		c.nodes = append(c.nodes, &node{t: t, c: c, name: fmt.Sprintf("n%d", i+1), number: crdt.NodeNumber(i + 1), fs: vfs.NewMem()}) //nolint:gosec // few
 	}
@@ -246,12 +246,12 @@ func (n *node) stop() {
 func (n *node) dial(ctx context.Context, name string) (net.Conn, error) {
 	to := n.c.find(name)
 	for {
-		cut, mended := n.c.net.isCut(n.name, name)
-		if !cut {
+		down, healed := n.c.net.isDown(n.name, name)
+		if !down {
 			break
 		}
 		select {
-		case <-mended:
+		case <-healed:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}

@@ -58,7 +58,7 @@ func (r *Replica) Vector() crdt.Vector {
 	return r.vector
 }
 
-// Put writes a key and waits until Hold releases the write.
+// Put writes a key and waits until the write is acknowledged.
 func (r *Replica) Put(ctx context.Context, key string, value []byte) error {
 	return r.write(ctx, key, value, false)
 }
@@ -75,15 +75,15 @@ func (r *Replica) write(ctx context.Context, key string, value []byte, del bool)
 		r.mu.Unlock()
 		return nil
 	}
-	var stamp crdt.Timestamp
-	r.clock, stamp = r.clock.Tick(time.Now())
+	var timestamp crdt.Timestamp
+	r.clock, timestamp = r.clock.Tick(time.Now())
 	r.seq++
 	dot := crdt.Dot{Origin: r.origin, Seq: r.seq}
 	var rec *crdt.Record
 	if del {
-		rec = crdt.Delete(current, []byte(key), dot, stamp)
+		rec = crdt.Delete(current, []byte(key), dot, timestamp)
 	} else {
-		rec = crdt.Put(current, []byte(key), value, dot, stamp, crdt.Change{})
+		rec = crdt.Put(current, []byte(key), value, dot, timestamp, crdt.Change{})
 	}
 	r.addLocked(rec)
 	v := r.vector.Clone()

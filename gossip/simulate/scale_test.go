@@ -238,7 +238,7 @@ func deaths(t *testing.T, c *simulate.Cluster, rng *rand.Rand) []time.Duration {
 		}
 		rest := slices.DeleteFunc(up, func(o *simulate.Node) bool { return o == n })
 		took, ok := simulate.Await(time.Minute, 20*time.Millisecond, func() bool {
-			rest = slices.DeleteFunc(rest, func(o *simulate.Node) bool { return holdsDead(o, n.Name) })
+			rest = slices.DeleteFunc(rest, func(o *simulate.Node) bool { return considersDead(o, n.Name) })
 			return len(rest) == 0
 		})
 		if !ok {
@@ -250,7 +250,7 @@ func deaths(t *testing.T, c *simulate.Cluster, rng *rand.Rand) []time.Duration {
 	return out
 }
 
-func holdsDead(n *simulate.Node, name string) bool {
+func considersDead(n *simulate.Node, name string) bool {
 	for _, m := range n.Agent.Members() {
 		if m.Name == name {
 			return m.State == gossip.StateDead

@@ -8,8 +8,8 @@ import (
 
 // tick returns the dot and timestamp of a new local change.
 func (c *committer) tick(b *batch, cls class) (crdt.Dot, crdt.Timestamp) {
-	var stamp crdt.Timestamp
-	c.clock, stamp = c.clock.Tick(c.now)
+	var timestamp crdt.Timestamp
+	c.clock, timestamp = c.clock.Tick(c.now)
 	if cls.durable {
 		if c.maybeRestored && cls.replicated {
 			c.renewDurableOrigin(b)
@@ -17,22 +17,22 @@ func (c *committer) tick(b *batch, cls class) (crdt.Dot, crdt.Timestamp) {
 		// After a restore, peers may have sent back our own lost changes. Skip their sequence
 		// numbers.
 		c.seq = max(c.seq, c.head.included.own.Seq) + 1
-		return crdt.Dot{Origin: c.head.included.own.Origin, Seq: c.seq}, stamp
+		return crdt.Dot{Origin: c.head.included.own.Origin, Seq: c.seq}, timestamp
 	}
 	c.memSeq++
-	return crdt.Dot{Origin: c.head.included.memory.Origin, Seq: c.memSeq}, stamp
+	return crdt.Dot{Origin: c.head.included.memory.Origin, Seq: c.memSeq}, timestamp
 }
 
 // put appends a local put. last is the key's newest version, or nil. stored is its record, which
 // only replicated keys need.
 func (c *committer) put(b *batch, op *Op, last *version, stored *crdt.Record, ch crdt.Change) {
 	cls := classOf(op.Key)
-	dot, stamp := c.tick(b, cls)
+	dot, timestamp := c.tick(b, cls)
 	var r *crdt.Record
 	if cls.replicated {
-		r = crdt.Put(stored, op.Key, op.Value, dot, stamp, ch)
+		r = crdt.Put(stored, op.Key, op.Value, dot, timestamp, ch)
 	} else {
-		r = &crdt.Record{Key: op.Key, Value: op.Value, Dot: dot, Timestamp: stamp}
+		r = &crdt.Record{Key: op.Key, Value: op.Value, Dot: dot, Timestamp: timestamp}
 	}
 	r.Lease = op.Lease
 	c.write(b, r, cls, last)
@@ -42,13 +42,13 @@ func (c *committer) put(b *batch, op *Op, last *version, stored *crdt.Record, ch
 // record, or nil if it has not been read yet.
 func (c *committer) delete(b *batch, key []byte, last *version, stored *crdt.Record) {
 	cls := classOf(key)
-	dot, stamp := c.tick(b, cls)
-	r := &crdt.Record{Key: key, Deleted: true, Dot: dot, Timestamp: stamp}
+	dot, timestamp := c.tick(b, cls)
+	r := &crdt.Record{Key: key, Deleted: true, Dot: dot, Timestamp: timestamp}
 	if cls.replicated {
 		if stored == nil {
 			stored = c.storedRecord(key, last)
 		}
-		r = crdt.Delete(stored, key, dot, stamp)
+		r = crdt.Delete(stored, key, dot, timestamp)
 	}
 	c.write(b, r, cls, last)
 }

@@ -43,7 +43,7 @@ func (s *Store) InSharedHistory(revision int64) (holds, shared bool) {
 	if revision > p.last {
 		return crdt.Revision(revision).Node() == p.terms.Last().Leader, true
 	}
-	return p.terms.Holds(revision, p.last), true
+	return p.terms.Contains(revision, p.last), true
 }
 
 // sharedPosition is a view's position in the shared history.

@@ -90,9 +90,9 @@ func TookOver(a, b Line) bool {
 	return false
 }
 
-// Holds reports whether a revision belongs to this history, whose newest revision is last. It does
+// Contains reports whether a revision belongs to this history, whose newest revision is last. It does
 // if the leader of its term issued it before the next term took over.
-func (l Line) Holds(revision, last int64) bool {
+func (l Line) Contains(revision, last int64) bool {
 	at := l.UpTo(revision)
 	i := len(at) - 1
 	return i >= 0 && crdt.Revision(revision).Node() == l[i].Leader && revision <= l.end(i, last)

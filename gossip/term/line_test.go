@@ -46,7 +46,7 @@ func TestFork(t *testing.T) {
 	}
 }
 
-func TestHolds(t *testing.T) {
+func TestContains(t *testing.T) {
 	l := Line{open(1, 1, at(10, 1), 0), open(2, 2, at(20, 2), at(15, 1)), open(3, 1, at(30, 1), at(25, 2))}
 	for name, c := range map[string]struct {
 		revision int64
@@ -59,7 +59,7 @@ func TestHolds(t *testing.T) {
 		"last term":                  {at(35, 1), true},
 		"not yet there":              {at(99, 1), false},
 	} {
-		if got := l.Holds(c.revision, at(40, 1)); got != c.want {
+		if got := l.Contains(c.revision, at(40, 1)); got != c.want {
 			t.Errorf("%s: contained %v, want %v", name, got, c.want)
 		}
 	}

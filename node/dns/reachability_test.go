@@ -55,7 +55,7 @@ func TestMostReachable(t *testing.T) {
 		answer, extra         []string
 		wantAnswer, wantExtra []string // nil: as it was
 	}{
-		"nobody is doubted":    {answer: []string{web + " A 10.42.1.5", web + " A 10.42.1.6"}},
+		"nobody is suspect":    {answer: []string{web + " A 10.42.1.5", web + " A 10.42.1.6"}},
 		"of nobody":            {answer: []string{web + " A 10.43.0.9", web + " A 192.0.9.1"}},
 		"suspect":              {answer: []string{web + " A 10.42.2.5", web + " A 10.42.1.5"}, wantAnswer: []string{web + " A 10.42.1.5"}},
 		"dead":                 {answer: []string{web + " A 10.42.1.5", web + " A 10.42.3.5"}, wantAnswer: []string{web + " A 10.42.1.5"}},
@@ -172,9 +172,9 @@ func TestInstanceFiltersUnreachablePods(t *testing.T) {
         ttl 60
     }
 }`, port, name)
-	var doubted atomic.Pointer[netip.Prefix]
+	var suspect atomic.Pointer[netip.Prefix]
 	i := newInstance(t.TempDir(), func(addr netip.Addr) int {
-		if p := doubted.Load(); p != nil && p.Contains(addr) {
+		if p := suspect.Load(); p != nil && p.Contains(addr) {
 			return 1
 		}
 		return 0
@@ -215,7 +215,7 @@ func TestInstanceFiltersUnreachablePods(t *testing.T) {
 	expect("at first", name, mdns.TypeA, "10.42.1.5", "10.42.2.5")
 	expect("SRV at first", name, mdns.TypeSRV, "10.42.1.5", "10.42.2.5", a, b)
 	second, both := netip.MustParsePrefix("10.42.2.0/24"), netip.MustParsePrefix("10.42.0.0/16")
-	doubted.Store(&second)
+	suspect.Store(&second)
 	expect("from the cache", name, mdns.TypeA, "10.42.1.5")
 	expect("SRV from the cache", name, mdns.TypeSRV, "10.42.1.5", a)
 	expect("from elsewhere", "outside.test.", mdns.TypeA, "10.42.1.5", "10.42.2.5")
@@ -223,8 +223,8 @@ func TestInstanceFiltersUnreachablePods(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect("after a reload", name, mdns.TypeA, "10.42.1.5")
-	doubted.Store(&both)
-	expect("when all are doubted", name, mdns.TypeA, "10.42.1.5", "10.42.2.5")
-	doubted.Store(nil)
+	suspect.Store(&both)
+	expect("when all are suspect", name, mdns.TypeA, "10.42.1.5", "10.42.2.5")
+	suspect.Store(nil)
 	expect("back again", name, mdns.TypeA, "10.42.1.5", "10.42.2.5")
 }

@@ -68,15 +68,15 @@ func (f *fence) step(dir string, now time.Duration) (done bool, err error) {
 func (f *fence) run(dir string) {
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
-	for told := Problem(dir); ; <-tick.C {
+	for reported := Problem(dir); ; <-tick.C {
 		// Read the clock before the state. Otherwise a delay between the two could hide a renewal.
 		done, err := f.step(dir, Now())
 		problem := ""
 		if err != nil {
 			problem = err.Error()
 		}
-		if problem != told && os.WriteFile(filepath.Join(dir, problemFile), []byte(problem), 0o600) == nil {
-			told = problem
+		if problem != reported && os.WriteFile(filepath.Join(dir, problemFile), []byte(problem), 0o600) == nil {
+			reported = problem
 		}
 		if done {
 			return

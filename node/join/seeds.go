@@ -57,7 +57,7 @@ func (s *Seeds) Run(ctx context.Context) {
 	if lookup == nil {
 		lookup = net.DefaultResolver.LookupNetIP
 	}
-	for told := false; ; {
+	for logged := false; ; {
 		attempt, cancel := context.WithTimeout(ctx, lookupWithin)
 		ips, err := lookup(attempt, "ip", host)
 		cancel()
@@ -75,10 +75,10 @@ func (s *Seeds) Run(ctx context.Context) {
 			if s.given.Load() == nil {
 				wait = lookupRetry
 			}
-			if !told {
+			if !logged {
 				s.Log.Warn("the name given as --join does not resolve, trying again", "join", s.Given, "err", err)
 			}
-			told = true
+			logged = true
 		}
 		timer := time.NewTimer(wait)
 		select {

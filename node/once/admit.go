@@ -102,7 +102,7 @@ func (p *Pods) awaitGrant(ctx context.Context, pod *corev1.Pod, lock fence.Pod) 
 	p.cfg.Component.Hurry()
 	tick := time.NewTicker(syncEvery)
 	defer tick.Stop()
-	for told := ""; ; {
+	for reported := ""; ; {
 		side := p.cfg.Component.Status()
 		if !side.Enforced {
 			if err := locks.update(func(s *fence.State) { locks.grantLocked(s, []string{lock.Identity}) }); err != nil {
@@ -121,9 +121,9 @@ func (p *Pods) awaitGrant(ctx context.Context, pod *corev1.Pod, lock fence.Pod) 
 			return fmt.Errorf("the pod must not run twice, and waits: %s", whyWaiting(side))
 		case <-tick.C:
 			p.setWaiting(lock.Identity, true)
-			if why := whyWaiting(side); why != told {
+			if why := whyWaiting(side); why != reported {
 				p.events.Eventf(pod, corev1.EventTypeWarning, "WaitsForPrimary", "The pod must not run twice, and waits: %s", why)
-				told = why
+				reported = why
 			}
 		}
 	}

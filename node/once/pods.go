@@ -171,11 +171,11 @@ func (p *Pods) adoptAll() error {
 // sync frees identities, reports stopped pods, and starts the fence again if it has died.
 func (p *Pods) sync(ctx context.Context) error {
 	var errs []error
-	told, guarded := p.stopped, false
+	reported, guarded := p.stopped, false
 	p.stopped = map[string]bool{}
 	for _, lock := range p.cfg.Locks.current().Pods {
 		pod := p.cached(lock.Identity, lock.UID)
-		if p.stopped[lock.UID] = lock.Revoked; lock.Revoked && !told[lock.UID] {
+		if p.stopped[lock.UID] = lock.Revoked; lock.Revoked && !reported[lock.UID] {
 			p.reportStop(lock.Identity, pod)
 		}
 		over := pod == nil || hasEnded(pod)

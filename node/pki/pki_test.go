@@ -239,8 +239,8 @@ func TestEveryInterruptionIsCompleted(t *testing.T) {
 			after := snapshot(t, dir)
 			for _, name := range order[:n] {
 				// A key whose certificate was never written is replaced with it.
-				pairCut := n > 7 && name == order[n-1] && strings.HasSuffix(name, ".key")
-				if !bytes.Equal(after[name], all[name]) && !pairCut {
+				pairIncomplete := n > 7 && name == order[n-1] && strings.HasSuffix(name, ".key")
+				if !bytes.Equal(after[name], all[name]) && !pairIncomplete {
 					t.Errorf("%s was replaced", name)
 				}
 			}

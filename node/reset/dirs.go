@@ -71,7 +71,7 @@ func (d Directories) Ours(dir string, made func(name string) bool) func(name str
 func (d Directories) Filled(dir string, made func(name string) bool) []Item {
 	ours := d.Ours(dir, made)
 	_, wasThere := d[dir]
-	if !Holds(dir, ours) {
+	if !Contains(dir, ours) {
 		if wasThere {
 			return nil
 		}
@@ -92,7 +92,7 @@ func (d Directories) Filled(dir string, made func(name string) bool) []Item {
 func (d Directories) Made(own []string, dirs ...string) []Item {
 	var made []string
 	for _, dir := range dirs {
-		if _, wasThere := d[dir]; !wasThere && holdsOnly(dir, own) {
+		if _, wasThere := d[dir]; !wasThere && containsOnly(dir, own) {
 			made = append(made, dir)
 		}
 	}
@@ -117,8 +117,8 @@ func File(what, path string) []Item {
 	return []Item{{Name: what + " " + path, Remove: func(context.Context) error { return ignoreMissing(os.Remove(path)) }}}
 }
 
-// holdsOnly reports whether dir is a directory with no other files than own.
-func holdsOnly(dir string, own []string) bool {
+// containsOnly reports whether dir is a directory with no other files than own.
+func containsOnly(dir string, own []string) bool {
 	if mounted, err := MountsBelow(filepath.Dir(dir), func(name string) bool { return name == filepath.Base(dir) }); err != nil || len(mounted) > 0 {
 		return false
 	}

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Holds reports whether dir has an entry whose name ours accepts.
-func Holds(dir string, ours func(name string) bool) bool { return len(namesIn(dir, ours)) > 0 }
+// Contains reports whether dir has an entry whose name ours accepts.
+func Contains(dir string, ours func(name string) bool) bool { return len(namesIn(dir, ours)) > 0 }
 
 func namesIn(dir string, wanted func(name string) bool) []string {
 	entries, _ := os.ReadDir(dir) // a missing directory is empty

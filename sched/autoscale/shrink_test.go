@@ -162,7 +162,7 @@ func BenchmarkShrink(b *testing.B) {
 
 // Pods of two nodes that fit on the third only one after the other: the second node is looked
 // at again when the first is gone.
-func TestHomeless(t *testing.T) {
+func TestStrandedPod(t *testing.T) {
 	c := cluster(pod("a", "1500m 1Gi", on("n1")), pod("b", "900m 1Gi", on("n2")), pod("c", "900m 1Gi", on("n3")))
 	s := newSimulator(t)
 	if got := StrandedPod(t.Context(), s, c, c.Nodes[2]); got != "" {

@@ -44,7 +44,7 @@ type settings struct {
 	rounds    int
 	objects   int
 	soak      time.Duration
-	hold      time.Duration
+	partition time.Duration
 	wait      time.Duration
 	seed      uint64
 	ways      []string
@@ -59,7 +59,7 @@ type settings struct {
 }
 
 func newRoot() *cobra.Command {
-	set := settings{bin: "bin", nodes: 5, rounds: 3, objects: 100_000, soak: 30 * time.Minute, hold: time.Minute, wait: 5 * time.Minute, seed: rand.Uint64N(1e9),
+	set := settings{bin: "bin", nodes: 5, rounds: 3, objects: 100_000, soak: 30 * time.Minute, partition: time.Minute, wait: 5 * time.Minute, seed: rand.Uint64N(1e9),
 		ways: []string{deadNode, scenario.LeaderLeave, scenario.LeaderCrash, scenario.LeaderKill, scenario.LeaderStop}}
 	if d, err := time.ParseDuration(os.Getenv("MOOT_SOAK")); err == nil {
 		set.soak = d
@@ -93,7 +93,7 @@ func newRoot() *cobra.Command {
 	f.IntVar(&set.objects, "objects", set.objects, "number of objects that a joining node copies")
 	f.DurationVar(&set.soak, "for", set.soak, "how long chaos and consistency last (MOOT_SOAK)")
 	f.BoolVar(&set.faults, "faults", true, "inject leader failures in consistency")
-	f.DurationVar(&set.hold, "cut", set.hold, "duration of a partition")
+	f.DurationVar(&set.partition, "cut", set.partition, "duration of a partition")
 	f.DurationVar(&set.wait, "patience", set.wait, "timeout for each condition")
 	f.Uint64Var(&set.seed, "seed", set.seed, "seed for the random faults (once-rounds: 1 unless set)")
 	f.StringSliceVar(&set.ways, "ways", set.ways, "what fails in failover: a follower node, or the leader in one of these ways")
@@ -130,13 +130,13 @@ func trials() []trial {
 		{"outage", "all nodes but one crash, the leader first; the last one serves; all come back", outageTrial, nil},
 		{"majority", "all nodes but one crash at once, and the last one runs all workloads", majorityTrial, []int{3, 5}},
 		{"asleep", "no pod moves when nodes resume after a minute's pause", asleepTrial, []int{3}},
-		{"cut", "the cluster is partitioned for a minute, with edits on both sides, and heals", cutTrial, nil},
+		{"cut", "the cluster is partitioned for a minute, with edits on both sides, and heals", partitionTrial, nil},
 		{"join", "a joining node copies many objects, and serves them", joinTrial, []int{2}},
 		{"chaos", "kills and crashes at random moments under write load lose no acknowledged write", chaosTrial, nil},
 		{"failover", "how long until a dead node's pods run elsewhere, and until the next leader acts", failoverTrial, nil},
 		{"blink", "no pod moves after a pause of a second or a daemon restart", blinkTrial, nil},
 		{"offline", "a node that boots with no network, all others down, runs its pods and serves", offlineTrial, nil},
-		{"putback", "a disk is rolled back to a snapshot, and its node writes alone: no write is lost", putBackTrial, nil},
+		{"putback", "a disk is rolled back to a snapshot, and its node writes alone: no write is lost", restoredDiskTrial, nil},
 		{"services", "Services of every kind answer from everywhere, evenly, by their policies", servicesTrial, []int{3}},
 		{"pool", "Services get an address from a pool, which moves within 2 s when its node dies", poolTrial, []int{3}},
 		{"pool-nft", "the same, served by kube-proxy", poolTrial, []int{3}},
@@ -146,7 +146,7 @@ func trials() []trial {
 		{"images", "nodes get images from each other: imported, private, and while the registry is down", imagesTrial, []int{3}},
 		{"drop", "clients that connect every 10 ms notice no restart, and a dead node for a second", dropTrial, []int{3}},
 		{"names", "names of every kind resolve on every node; dead nodes' pods leave the answers within seconds", namesTrial, []int{3}},
-		{"traces", "no eBPF program, map or link remains after a cluster is removed", tracesTrial, []int{3}},
+		{"traces", "no eBPF program, map or link remains after a cluster is removed", ebpfLeaksTrial, []int{3}},
 		{"addresses", "nodes change their addresses, while running and while off, and form one cluster again", addressesTrial, []int{3}},
 		{"hosts", "with common firewalls: reload, address change, reset; the machine ends up unchanged", hostsTrial, []int{1}},
 		{"removed", "new namespaces reject privileged pods; a running member that is removed loses all access", removedTrial, []int{3}},
@@ -263,9 +263,9 @@ func outageTrial(ctx context.Context, b *scenario.Bed, set settings) error {
 	return nil
 }
 
-func cutTrial(ctx context.Context, b *scenario.Bed, set settings) error {
+func partitionTrial(ctx context.Context, b *scenario.Bed, set settings) error {
 	half := len(b.Nodes) / 2
-	return b.Split(ctx, b.Nodes[:half], b.Nodes[half:], set.hold)
+	return b.PartitionAndMerge(ctx, b.Nodes[:half], b.Nodes[half:], set.partition)
 }
 
 // majorityTrial keeps the second node, as the README does.
@@ -317,8 +317,8 @@ func blinkTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
 	return b.Blink(ctx, time.Second, 20*time.Second, nil)
 }
 
-func putBackTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
-	return b.PutBack(ctx, b.Nodes[len(b.Nodes)-1], 30)
+func restoredDiskTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
+	return b.RestoredDisk(ctx, b.Nodes[len(b.Nodes)-1], 30)
 }
 
 func offlineTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
@@ -357,10 +357,12 @@ func namesTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return
 
 func upgradeTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Upgrade(ctx) }
 
-func tracesTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Traces(ctx) }
+func ebpfLeaksTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
+	return b.LoadAllEBPF(ctx)
+}
 
 func removedTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
-	return errors.Join(b.Guarded(ctx), b.Removed(ctx))
+	return errors.Join(b.PodSecurity(ctx), b.Removed(ctx))
 }
 
 func rotateTrial(ctx context.Context, b *scenario.Bed, _ settings) error {

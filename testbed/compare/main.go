@@ -134,7 +134,7 @@ func (set settings) try(ctx context.Context, s system) (r result, err error) {
 	if err := fill(bin, s); err != nil {
 		return r, err
 	}
-	o := scenario.Options{Bin: bin, Nodes: machines, Rival: s.rival, Out: os.Stderr, Patience: patience, Logs: set.logs}
+	o := scenario.Options{Bin: bin, Nodes: machines, OtherSystem: s.configure, Out: os.Stderr, Patience: patience, Logs: set.logs}
 	if set.verbose {
 		o.Progress = os.Stderr
 	}

@@ -12,8 +12,8 @@ import (
 type system struct {
 	name, title string
 	programs    string // directory of its binaries
-	// rival configures the machines to run another system instead of Moot.
-	rival func(*testbed.Config)
+	// configure prepares the machines to run another system instead of Moot.
+	configure func(*testbed.Config)
 	// pods is added to the specification of the web service's pods.
 	pods string
 	// prepare runs on each machine, one after the other, when its daemon is ready.
@@ -28,8 +28,8 @@ type system struct {
 	unite string
 	// scale sets the replicas of spare.
 	scale string
-	// whole succeeds on a machine that sees all machines ready.
-	whole string
+	// allReady succeeds on a machine that sees all machines ready.
+	allReady string
 	// version prints a line for each program.
 	version string
 }
@@ -53,33 +53,33 @@ const impatient = `      tolerations:
 // systems are in the order of the table.
 func systems() []system {
 	kubernetes := system{
-		name: "kubernetes", title: "Kubernetes", programs: "kubernetes", rival: upstream,
+		name: "kubernetes", title: "Kubernetes", programs: "kubernetes", configure: upstream,
 		prepare: "until " + kubectl + "wait --for=condition=Ready node/$(hostname); do sleep 1; done\nmoot image import " + shared + "pause.tar && " + loadWeb,
 		deploy:  deployPods,
 		// The machine with the active controller manager.
-		leader:  kubectl + "get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity} | cut -d_ -f1",
-		unite:   moveEtcd,
-		scale:   scalePods,
-		whole:   allNodes,
-		version: "cd " + shared + " && echo $(cat kube-apiserver.version), etcd $(cat etcd.version), containerd $(cat containerd.version)",
+		leader:   kubectl + "get lease -n kube-system kube-controller-manager -o jsonpath={.spec.holderIdentity} | cut -d_ -f1",
+		unite:    moveEtcd,
+		scale:    scalePods,
+		allReady: allNodes,
+		version:  "cd " + shared + " && echo $(cat kube-apiserver.version), etcd $(cat etcd.version), containerd $(cat containerd.version)",
 	}
 	quick := kubernetes
 	quick.name, quick.title, quick.pods = "kubernetes-quick", "Kubernetes, tolerationSeconds: 0", impatient
 	return []system{{
 		name: "moot", title: "Moot", programs: "moot", // its machines have the image already
-		deploy:  deployPods,
-		leader:  `moot status -o json | sed -n 's/^ *"leader": "\(.*\)".*/\1/p'`,
-		scale:   scalePods,
-		whole:   allNodes,
-		version: "moot version | head -1",
+		deploy:   deployPods,
+		leader:   `moot status -o json | sed -n 's/^ *"leader": "\(.*\)".*/\1/p'`,
+		scale:    scalePods,
+		allReady: allNodes,
+		version:  "moot version | head -1",
 	}, kubernetes, quick, {
-		name: "swarm", title: "Docker Swarm", programs: "swarm", rival: docker,
-		prepare: joinSwarm,
-		deploy:  deploySwarm,
-		leader:  `docker node ls --format '{{.Hostname}} {{.ManagerStatus}}' | sed -n 's/ Leader$//p'`,
-		scale:   "docker service scale --detach spare=",
-		whole:   "[ $(docker node ls --format '{{.Status}}' | grep -c Ready) = 3 ]",
-		version: "dockerd --version",
+		name: "swarm", title: "Docker Swarm", programs: "swarm", configure: docker,
+		prepare:  joinSwarm,
+		deploy:   deploySwarm,
+		leader:   `docker node ls --format '{{.Hostname}} {{.ManagerStatus}}' | sed -n 's/ Leader$//p'`,
+		scale:    "docker service scale --detach spare=",
+		allReady: "[ $(docker node ls --format '{{.Status}}' | grep -c Ready) = 3 ]",
+		version:  "dockerd --version",
 	}}
 }
 

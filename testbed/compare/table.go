@@ -36,7 +36,7 @@ func table(results map[string]result) string {
 		row(e.complete, of(func(o outcome) string { return after(o.Complete, o.Watched) }))
 		row("a change was accepted after", of(func(o outcome) string { return after(o.Accepted, o.Watched) }))
 		if !e.crash {
-			row("each machine sees all ready after", of(func(o outcome) string { return after(o.Whole, o.Watched) }))
+			row("each machine sees all ready after", of(func(o outcome) string { return after(o.AllReady, o.Watched) }))
 		}
 	}
 	b.WriteString("\n")

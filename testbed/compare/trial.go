@@ -30,7 +30,7 @@ type outcome struct {
 	Complete time.Duration `json:"complete"`
 	Accepted time.Duration `json:"accepted"`
 	Refusal  string        `json:"refusal,omitempty"` // the last error for a change that was never accepted
-	Whole    time.Duration `json:"whole,omitempty"`   // until each machine sees all of them ready
+	AllReady time.Duration `json:"whole,omitempty"`   // until each machine sees all of them ready
 	Watched  time.Duration `json:"watched"`
 }
 
@@ -129,7 +129,7 @@ func (t *trial) see(ctx context.Context, e event, change int) (o outcome, err er
 	}
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
-	var accepted, whole time.Duration
+	var accepted, allReady time.Duration
 	var refusal string
 	changed := make(chan struct{})
 	t.began = time.Now()
@@ -137,7 +137,7 @@ func (t *trial) see(ctx context.Context, e event, change int) (o outcome, err er
 		defer close(changed)
 		accepted, refusal = t.change(watching, change)
 		if !e.crash {
-			whole = t.together(watching)
+			allReady = t.together(watching)
 		}
 	}()
 	err = act(ctx, nodes...)
@@ -149,7 +149,7 @@ func (t *trial) see(ctx context.Context, e event, change int) (o outcome, err er
 	}
 	cancel()
 	<-changed
-	o.Accepted, o.Refusal, o.Whole = accepted, refusal, whole
+	o.Accepted, o.Refusal, o.AllReady = accepted, refusal, allReady
 	return o, errors.Join(err, ctx.Err())
 }
 
@@ -193,7 +193,7 @@ func (t *trial) change(ctx context.Context, n int) (took time.Duration, refusal 
 func (t *trial) together(ctx context.Context) time.Duration {
 	for _, node := range t.bed.Nodes {
 		for {
-			if _, err := t.shell(ctx, node, t.whole); err == nil {
+			if _, err := t.shell(ctx, node, t.allReady); err == nil {
 				break
 			}
 			if ctx.Err() != nil {

@@ -59,7 +59,7 @@ func suite(m *testing.M) (code int, err error) {
 		return 1, err
 	}
 	ctx := context.Background()
-	release, err := guard(dir)
+	release, err := startCleaner(dir)
 	if err != nil {
 		return 1, err
 	}
@@ -89,9 +89,9 @@ func suite(m *testing.M) (code int, err error) {
 	return code, nil
 }
 
-// guard starts a process that removes the cluster if this process dies from Ctrl+C, a timeout or a
+// startCleaner starts a process that removes the cluster if this process dies from Ctrl+C, a timeout or a
 // panic.
-func guard(dir string) (release func(), err error) {
+func startCleaner(dir string) (release func(), err error) {
 	ours, theirs, err := os.Pipe()
 	if err != nil {
 		return nil, err

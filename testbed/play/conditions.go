@@ -37,8 +37,8 @@ var conditions = map[string]condition{
 	}},
 }
 
-// told returns the story's text for a true condition. With always, it has been true throughout.
-func (c condition) told(always bool) string {
+// describe returns the story's text for a true condition. With always, it has been true throughout.
+func (c condition) describe(always bool) string {
 	if always && c.lasts != nil {
 		return "no request failed"
 	}

@@ -65,7 +65,7 @@ func (p *player) step(ctx context.Context, s step) error {
 		}
 		return errors.New("no node matches now; optional: true skips the step in this case")
 	}
-	e := p.story.add(a.kind, nodes, "%s", p.tell(a, s, nodes))
+	e := p.story.add(a.kind, nodes, "%s", p.describe(a, s, nodes))
 	if err := a.do(ctx, p, s, nodes); err != nil {
 		return err
 	}
@@ -102,8 +102,8 @@ func (p *player) about(s step) ([]string, error) {
 
 var oneOrMore = regexp.MustCompile(`(\w+)\|(\w+)`)
 
-// tell describes a step in words.
-func (p *player) tell(a action, s step, nodes []string) string {
+// describe returns the text of a step.
+func (p *player) describe(a action, s step, nodes []string) string {
 	text := s.text
 	if text == "" {
 		number := "$2"
@@ -112,17 +112,17 @@ func (p *player) tell(a action, s step, nodes []string) string {
 		}
 		text = oneOrMore.ReplaceAllString(a.text, number)
 	}
-	var told []string
+	var labels []string
 	for _, v := range p.before {
 		switch {
 		case !slices.Contains(nodes, v.Name):
 		case v.Leads && a.kind == dashboard.Fault:
-			told = append(told, v.Name+" (the leader)")
+			labels = append(labels, v.Name+" (the leader)")
 		default:
-			told = append(told, v.Name)
+			labels = append(labels, v.Name)
 		}
 	}
-	return strings.NewReplacer("NODES", list(told), "OBJECT", s.object, "DELAY", s.by.String(), "WRITES", strconv.Itoa(s.writes)).Replace(text)
+	return strings.NewReplacer("NODES", list(labels), "OBJECT", s.object, "DELAY", s.by.String(), "WRITES", strconv.Itoa(s.writes)).Replace(text)
 }
 
 // until waits for several conditions at once, and records how long after the event each became
@@ -140,7 +140,7 @@ func (p *player) until(ctx context.Context, e *event, done time.Time, open []pro
 		open = slices.DeleteFunc(open, func(c promise) bool {
 			since, ok := c.holds(l)
 			if ok {
-				e.recoveredAt(since, "%s", c.told(since.Equal(e.began)))
+				e.recoveredAt(since, "%s", c.describe(since.Equal(e.began)))
 			}
 			return ok
 		})
@@ -169,7 +169,7 @@ func (p *player) holds(ctx context.Context, e *event, c promise) error {
 			return fmt.Errorf("%q ceased to be true after %s", c.text, l.at.Sub(began).Round(time.Millisecond))
 		}
 	}
-	e.recovered("%s, and still %s later", c.told(false), c.time)
+	e.recovered("%s, and still %s later", c.describe(false), c.time)
 	return nil
 }
 

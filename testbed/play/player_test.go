@@ -50,7 +50,7 @@ func TestTell(t *testing.T) {
 		{step{action: "slow", writes: 5}, []string{"n1", "n3"}, "the disks of n1 and n3 take 5 writes a second"},
 		{step{action: "cut", text: "NODES is gone"}, []string{"n1"}, "n1 is gone"},
 	} {
-		if got := p.tell(actions[c.step.action], c.step, c.nodes); got != c.want {
+		if got := p.describe(actions[c.step.action], c.step, c.nodes); got != c.want {
 			t.Errorf("%q, want %q", got, c.want)
 		}
 	}

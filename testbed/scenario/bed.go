@@ -46,7 +46,7 @@ func (b *Bed) up(ctx context.Context) error {
 	if err := b.Up(ctx, len(b.Nodes)); err != nil {
 		return err
 	}
-	if b.opts.Rival != nil {
+	if b.opts.OtherSystem != nil {
 		return nil
 	}
 	b.Printf("%d nodes formed one cluster %s after the first was started", len(b.Nodes), seconds(time.Since(began)))
@@ -185,9 +185,9 @@ func (b *Bed) holds(ctx context.Context, d time.Duration, what string, check fun
 	}
 }
 
-// wholeAgain waits until all nodes are one cluster with equal replicas.
-func (b *Bed) wholeAgain(ctx context.Context) error {
-	if err := b.WaitWhole(ctx, b.Nodes); err != nil {
+// waitConverged waits until all nodes are one cluster with equal replicas.
+func (b *Bed) waitConverged(ctx context.Context) error {
+	if err := b.WaitOneCluster(ctx, b.Nodes); err != nil {
 		return err
 	}
 	_, err := b.SameDigest(ctx, b.Nodes)
@@ -287,8 +287,8 @@ func list(ds []time.Duration) string {
 	return strings.Join(out, " ")
 }
 
-// cutWord removes one word from a text.
-func cutWord(text, word string) (rest string, ok bool) {
+// removeWord removes one word from a text.
+func removeWord(text, word string) (rest string, ok bool) {
 	words := strings.Fields(text)
 	i := slices.Index(words, word)
 	if i < 0 {

@@ -74,7 +74,7 @@ func (b *Bed) Blink(ctx context.Context, pause, watchFor time.Duration, during f
 			return fmt.Errorf("%s: %w", step.what, err)
 		}
 		took := time.Since(began)
-		if err := b.WaitWhole(ctx, b.Nodes); err != nil {
+		if err := b.WaitOneCluster(ctx, b.Nodes); err != nil {
 			return fmt.Errorf("%s: %w", step.what, err)
 		}
 		if err := b.holds(ctx, watchFor, "after "+step.what, same); err != nil {

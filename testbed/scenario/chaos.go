@@ -69,7 +69,7 @@ func (b *Bed) Chaos(ctx context.Context, d time.Duration, perSecond float64, see
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	b.Printf("%d writes were not acknowledged", failed.Load())

@@ -65,7 +65,7 @@ func (b *Bed) apiName(ctx context.Context, node, name string) error {
 		}
 	}
 	b.Printf("%s after %s started with a name for the API, all members were trusted by it", seconds(time.Since(began)), node)
-	return b.wholeAgain(ctx)
+	return b.waitConverged(ctx)
 }
 
 // askByName sends a request to a node's API under a host name.

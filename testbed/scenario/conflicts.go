@@ -64,8 +64,8 @@ func text(cs []Conflict) string {
 	return strings.Join(out, "; ")
 }
 
-// told waits for an Event of the conflict on an object.
-func (s *space) told(ctx context.Context, via, name string) error {
+// waitConflictEvent waits for an Event of the conflict on an object.
+func (s *space) waitConflictEvent(ctx context.Context, via, name string) error {
 	c, err := s.Client(via)
 	if err != nil {
 		return err

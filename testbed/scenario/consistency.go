@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	faultEvery = time.Minute
-	faultHold  = 15 * time.Second
+	faultEvery    = time.Minute
+	faultDuration = 15 * time.Second
 )
 
 // failing injects faults until stop, and repairs them all before it returns.
@@ -42,7 +42,7 @@ func (b *Bed) consistent(ctx context.Context, d time.Duration, fail failing, see
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	return o.check(ctx)
@@ -80,14 +80,14 @@ func (b *Bed) without(name, node string, take func(context.Context, ...string) e
 	}}
 }
 
-// fail applies a fault to a node for hold, or until stop.
-func (b *Bed) fail(stop, ctx context.Context, node string, f nodeFault, hold time.Duration) error {
-	b.Printf("%s is %s for %s", node, f.name, seconds(hold))
+// fail applies a fault to a node for duration, or until stop.
+func (b *Bed) fail(stop, ctx context.Context, node string, f nodeFault, duration time.Duration) error {
+	b.Printf("%s is %s for %s", node, f.name, seconds(duration))
 	if err := f.do(ctx); err != nil {
 		return err
 	}
 	select {
-	case <-time.After(hold):
+	case <-time.After(duration):
 	case <-stop.Done():
 	}
 	return f.undo(ctx)
@@ -104,7 +104,7 @@ func (b *Bed) failLeaders(stop, ctx context.Context, state *power) error {
 			return err
 		}
 		faults := b.faultsOf(leader, state)
-		if err := b.fail(stop, ctx, leader, faults[n%len(faults)], faultHold); err != nil {
+		if err := b.fail(stop, ctx, leader, faults[n%len(faults)], faultDuration); err != nil {
 			return err
 		}
 		select {

@@ -29,8 +29,8 @@ type fault struct {
 }
 
 func (d *drop) faults() []fault {
-	whole := func(ctx context.Context) error {
-		return errors.Join(d.WaitWhole(ctx, d.Nodes), d.backendsReady(ctx, d.Nodes))
+	waitHealthy := func(ctx context.Context) error {
+		return errors.Join(d.WaitOneCluster(ctx, d.Nodes), d.backendsReady(ctx, d.Nodes))
 	}
 	without := func(node string) func(context.Context) error {
 		return func(ctx context.Context) error { return d.backendsReady(ctx, d.Others(node)) }
@@ -50,19 +50,19 @@ func (d *drop) faults() []fault {
 		return func(ctx context.Context) error { return d.Start(ctx, node) }
 	}
 	return []fault{
-		{"nothing, for comparison", nothing, func(context.Context) error { return nil }, whole},
-		{"a backend deleted gracefully", keptEnd, d.deleteBackend, whole},
-		{"SIGTERM and start of the daemon of the clients' node", nothing, restart(d.client, d.Stop), whole},
-		{"SIGTERM and start of the daemon of a backend's node", nothing, restart(d.victim, d.Stop), whole},
-		{"SIGTERM and start of the leader's daemon", nothing, restart(d.leader, d.Stop), whole},
-		{"kill -9 and start of the daemon of the clients' node", nothing, restart(d.client, d.Kill), whole},
-		{"kill -9 and start of the daemon of a backend's node", nothing, restart(d.victim, d.Kill), whole},
+		{"nothing, for comparison", nothing, func(context.Context) error { return nil }, waitHealthy},
+		{"a backend deleted gracefully", keptEnd, d.deleteBackend, waitHealthy},
+		{"SIGTERM and start of the daemon of the clients' node", nothing, restart(d.client, d.Stop), waitHealthy},
+		{"SIGTERM and start of the daemon of a backend's node", nothing, restart(d.victim, d.Stop), waitHealthy},
+		{"SIGTERM and start of the leader's daemon", nothing, restart(d.leader, d.Stop), waitHealthy},
+		{"kill -9 and start of the daemon of the clients' node", nothing, restart(d.client, d.Kill), waitHealthy},
+		{"kill -9 and start of the daemon of a backend's node", nothing, restart(d.victim, d.Kill), waitHealthy},
 		{"crash of a backend's node", someTrouble, crash(d.victim), without(d.victim)},
-		{"its return", nothing, start(d.victim), whole},
+		{"its return", nothing, start(d.victim), waitHealthy},
 		{"a backend's node unplugged", someTrouble, func(ctx context.Context) error { return d.Unplug(ctx, d.victim, false) }, without(d.victim)},
-		{"the node plugged in again", nothing, func(ctx context.Context) error { return d.Plug(ctx, d.victim) }, whole},
+		{"the node plugged in again", nothing, func(ctx context.Context) error { return d.Plug(ctx, d.victim) }, waitHealthy},
 		{"crash of the leader, which has a backend", someTrouble, d.crashLeader, without(d.leader)},
-		{"the return of the old leader", nothing, start(d.leader), whole},
+		{"the return of the old leader", nothing, start(d.leader), waitHealthy},
 	}
 }
 

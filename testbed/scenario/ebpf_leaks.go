@@ -12,10 +12,10 @@ import (
 	"github.com/mootkube/moot/testbed/leak"
 )
 
-// Traces makes the nodes load all their eBPF programs and maps: it uses several kinds of Service,
+// LoadAllEBPF makes the nodes load all their eBPF programs and maps: it uses several kinds of Service,
 // kills one daemon, stops another, and crashes a node. With [Options.BPF], Run then checks the
 // kernel for leaked objects.
-func (b *Bed) Traces(ctx context.Context) error {
+func (b *Bed) LoadAllEBPF(ctx context.Context) error {
 	s, err := b.openShop(ctx, 20, 0)
 	if err != nil {
 		return err
@@ -39,7 +39,7 @@ func (b *Bed) Traces(ctx context.Context) error {
 	if err := b.Start(ctx, last); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	now, err := leak.BPF()

@@ -72,7 +72,7 @@ type recordedLeases struct {
 func (l recordedLeases) Leases(string) coordinationclient.LeaseInterface { return l }
 
 func (l recordedLeases) do(ctx context.Context, op history.Op, lease *coordinationv1.Lease, request func(context.Context, coordinationclient.LeaseInterface) (*coordinationv1.Lease, error)) (result *coordinationv1.Lease, err error) {
-	node := l.home()
+	node := l.preferredNode()
 	call := history.Call{Client: l.id, Node: node, Key: lease.Name, Op: op, Base: versionOf(lease.ResourceVersion), Value: holderOf(lease)}
 	l.record.do(ctx, call, func(ctx context.Context) (metav1.Object, string, error) {
 		result, err = request(ctx, l.apis[node].CoordinationV1().Leases(l.name))

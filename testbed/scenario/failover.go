@@ -41,7 +41,7 @@ func (b *Bed) DeadNode(ctx context.Context, rounds int) error {
 		if err := b.Start(ctx, victim); err != nil {
 			return err
 		}
-		if err := b.wholeAgain(ctx); err != nil {
+		if err := b.waitConverged(ctx); err != nil {
 			return err
 		}
 	}
@@ -211,7 +211,7 @@ func (b *Bed) leaderGoes(ctx context.Context, way string) (took handover, err er
 	if err := back(); err != nil {
 		return took, err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return took, err
 	}
 	return took, s.end(ctx, rest[0])

@@ -51,7 +51,7 @@ func (b *Bed) Join(ctx context.Context, objects, size, rounds int) error {
 			return err
 		}
 		copied = append(copied, took)
-		if err := b.wholeAgain(ctx); err != nil {
+		if err := b.waitConverged(ctx); err != nil {
 			return err
 		}
 		n, err := s.count(ctx, joiner)

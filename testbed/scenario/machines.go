@@ -99,7 +99,7 @@ func (m *machines) prepare(ctx context.Context) ([]byte, error) {
 	if err := m.Wipe(ctx, m.spare); err != nil {
 		return nil, err
 	}
-	if err := m.WaitWhole(ctx, m.members); err != nil {
+	if err := m.WaitOneCluster(ctx, m.members); err != nil {
 		return nil, err
 	}
 	if err := m.deploy(ctx, m.via, "web", 0); err != nil {
@@ -159,7 +159,7 @@ func (m *machines) placed(ctx context.Context, began time.Time) (string, error) 
 	if there == 0 {
 		return "", fmt.Errorf("no pod runs on %s: %s", m.spare, describe(pods))
 	}
-	return fmt.Sprintf("a new machine joined and ran the pod after %s", seconds(took)), m.WaitWhole(ctx, m.Nodes)
+	return fmt.Sprintf("a new machine joined and ran the pod after %s", seconds(took)), m.WaitOneCluster(ctx, m.Nodes)
 }
 
 // shrink scales down until the pods fit on the members. The leader starts to remove the machine,
@@ -219,7 +219,7 @@ func (m *machines) shrink(ctx context.Context) (string, error) {
 		return "", err
 	}
 	return fmt.Sprintf("it was idle for %s; %s after the crash of %s it was no longer a member, and its machine was off", seconds(idle), seconds(gone), leader),
-		m.WaitWhole(ctx, m.members)
+		m.WaitOneCluster(ctx, m.members)
 }
 
 // fails requests the machine again while the provider has none.

@@ -50,7 +50,7 @@ func (b *Bed) Majority(ctx context.Context, last string, within time.Duration) e
 	if err := b.Start(ctx, rest...); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	if err := m.complete(ctx, b.Nodes); err != nil {
@@ -256,7 +256,7 @@ func (b *Bed) Asleep(ctx context.Context, pause, watchFor time.Duration) error {
 		if err != nil {
 			return err
 		}
-		if err := b.wholeAgain(ctx); err != nil {
+		if err := b.waitConverged(ctx); err != nil {
 			return err
 		}
 		b.Printf("%s paused for %s: no pod moved in the following %s", strings.Join(nodes, ", "), seconds(pause), seconds(watchFor))

@@ -53,7 +53,7 @@ func (b *Bed) Names(ctx context.Context) (err error) {
 		if err := fault(ctx, victim); err != nil {
 			return err
 		}
-		if err := b.wholeAgain(ctx); err != nil {
+		if err := b.waitConverged(ctx); err != nil {
 			return err
 		}
 		if err := n.findPods(ctx); err != nil {

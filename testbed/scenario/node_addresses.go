@@ -75,7 +75,7 @@ func (b *Bed) readyAt(ctx context.Context, via, node string) error {
 func (m *moving) together(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, movedWithin)
 	defer cancel()
-	if err := m.wholeAgain(ctx); err != nil {
+	if err := m.waitConverged(ctx); err != nil {
 		return err
 	}
 	for _, via := range m.Nodes {

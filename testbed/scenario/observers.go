@@ -71,7 +71,7 @@ func (o *observers) run(stop, ctx context.Context) error {
 		counter, mover, namer, leader := o.client(counterKind, i), o.client(movingKind, i), o.client(nameKind, i), o.client(leaseKind, i)
 		for _, work := range []func(now time.Duration){
 			func(now time.Duration) {
-				counter.increment(ctx, fmt.Sprintf("%s-%d", counterKind, now/counterAge), counter.home)
+				counter.increment(ctx, fmt.Sprintf("%s-%d", counterKind, now/counterAge), counter.preferredNode)
 			},
 			func(now time.Duration) {
 				mover.increment(ctx, fmt.Sprintf("%s-%d-%d", movingKind, i, now/counterAge), mover.anywhere)
@@ -120,8 +120,8 @@ func (o *observers) up() []string {
 	return o.Nodes
 }
 
-// home returns the client's node, or another node while that one is down.
-func (c *client) home() string {
+// preferredNode returns the client's node, or another node while that one is down.
+func (c *client) preferredNode() string {
 	up := c.up()
 	if node := c.Nodes[c.id%len(c.Nodes)]; slices.Contains(up, node) {
 		return node
@@ -146,12 +146,12 @@ func (c *client) increment(ctx context.Context, key string, via func() string) {
 
 // claim creates a name if it is free. If it is taken, claim deletes it half of the time.
 func (c *client) claim(ctx context.Context, key string) {
-	taken := c.create(ctx, c.home(), key)
+	taken := c.create(ctx, c.preferredNode(), key)
 	if taken.Outcome == history.Rejected {
-		taken = c.get(ctx, c.home(), key)
+		taken = c.get(ctx, c.preferredNode(), key)
 	}
 	if taken.Outcome == history.OK && c.rnd.IntN(2) == 0 {
-		c.delete(ctx, c.home(), taken)
+		c.delete(ctx, c.preferredNode(), taken)
 	}
 }
 

@@ -63,7 +63,7 @@ func (b *Bed) Offline(ctx context.Context, alone string, bare bool) error {
 	if err := b.Start(ctx, b.Others(alone)...); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	b.Printf("plugged in and the others started: one cluster, equal digests after %s", seconds(time.Since(began)))
@@ -98,7 +98,7 @@ func (s *space) bootAlone(ctx context.Context, node string, own int, bare bool) 
 		}
 		well := 0
 		for range own {
-			if rest, ok := cutWord(out, "true1"); ok {
+			if rest, ok := removeWord(out, "true1"); ok {
 				out, well = rest, well+1
 			}
 		}

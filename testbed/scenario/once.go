@@ -70,7 +70,7 @@ func (o *onceBed) partition(ctx context.Context) error {
 		o.component(rest...), o.outside(leader), o.tellsSide(rest[0]), o.tellsSide(leader),
 		o.reports("db-0 as stopped", func(s testbed.RunOnce) bool { return slices.Contains(s.Stopped, o.name+"/db-0") }, leader),
 		o.event(leader, "db-0", "Fenced", ""), o.event(rest[0], "db-0", "Replaced", ""),
-		o.heal, o.whole, o.runOn(rest, ids...), o.keptVolume("db-0"))
+		o.heal, o.waitHealthy, o.runOn(rest, ids...), o.keptVolume("db-0"))
 }
 
 func (o *onceBed) killedDaemon(ctx context.Context) error {
@@ -84,7 +84,7 @@ func (o *onceBed) killedDaemon(ctx context.Context) error {
 			workload{name: "bare", prefers: node},
 			workload{kind: kindDeployment, name: everywhere, prefers: node}),
 		o.kill(node), o.moved(o.Others(node), "db-0", "bare-0"), o.runOn([]string{node}, everywhere),
-		o.start(node), o.whole, o.runOn(o.Others(node), "db-0", "bare-0"), o.keptVolume("db-0"))
+		o.start(node), o.waitHealthy, o.runOn(o.Others(node), "db-0", "bare-0"), o.keptVolume("db-0"))
 }
 
 // plannedStop stops the leader, which is the default tie-breaker.
@@ -96,7 +96,7 @@ func (o *onceBed) plannedStop(ctx context.Context) error {
 	return o.keepsPods(ctx,
 		o.stop(leader), elapse(pastReplacement),
 		o.reports("that it is primary", func(s testbed.RunOnce) bool { return s.Primary }, o.Others(leader)...),
-		o.start(leader), o.whole)
+		o.start(leader), o.waitHealthy)
 }
 
 // keepsPods runs a pod on each node, which the steps must not disturb.

@@ -62,7 +62,7 @@ func (b *Bed) oncePart(ctx context.Context, p oncePart) error {
 	if err := os.WriteFile(o.log.file, nil, 0o644); err != nil {
 		return err
 	}
-	if err = o.whole(ctx); err == nil {
+	if err = o.waitHealthy(ctx); err == nil {
 		err = p.try(o, ctx)
 	}
 	_, twice := o.log.check()

@@ -95,7 +95,7 @@ func (o *onceBed) etcdSurvives(ctx context.Context) error {
 				late = errors.Join(late, fmt.Errorf("%s ran again %s after the crash of %s; limit: %s", pod, seconds(took), victim, moveBound))
 			}
 		}
-		if err := inTurn(ctx, o.start(victim), o.whole, o.etcdHas(victim, pods, keys)); err != nil {
+		if err := inTurn(ctx, o.start(victim), o.waitHealthy, o.etcdHas(victim, pods, keys)); err != nil {
 			return err
 		}
 	}

@@ -51,7 +51,7 @@ func (o *onceBed) resume(node string) step {
 	}
 }
 
-// start starts nodes and does not wait for them; whole does.
+// start starts nodes and does not wait for them; waitHealthy does.
 func (o *onceBed) start(nodes ...string) step {
 	return func(ctx context.Context) error {
 		o.note("start %v", nodes)

@@ -47,7 +47,7 @@ func (o *onceBed) localVolumes(ctx context.Context) error {
 		o.crash(victim), o.moved(rest, "by-claim-0", "by-class-0"),
 		o.event(via, "waits-0", "VolumeOnLostNode", "kubectl delete pvc"), o.stayDown("waits-0"),
 		o.kubectlStep(via, "-n", o.name, "delete", "pvc", "data-waits-0", "--timeout="+o.opts.Patience.String()),
-		o.runOn(rest, ids...), o.start(victim), o.whole, o.runOn(rest, ids...))
+		o.runOn(rest, ids...), o.start(victim), o.waitHealthy, o.runOn(rest, ids...))
 	if err != nil {
 		return err
 	}

@@ -27,12 +27,12 @@ func (o *onceBed) quickRestarts(ctx context.Context) error {
 		return err
 	}
 	return o.keepsPods(ctx,
-		o.kill(follower), o.start(follower), o.whole, o.lasts(pastReplacement),
-		o.kill(leader), o.start(leader), o.whole, o.lasts(pastReplacement))
+		o.kill(follower), o.start(follower), o.waitHealthy, o.lasts(pastReplacement),
+		o.kill(leader), o.start(leader), o.waitHealthy, o.lasts(pastReplacement))
 }
 
 func (o *onceBed) allStop(ctx context.Context) error {
-	return o.keepsPods(ctx, o.stop(o.Nodes...), elapse(pastReplacement), o.start(o.Nodes...), o.whole, elapse(pastReplacement))
+	return o.keepsPods(ctx, o.stop(o.Nodes...), elapse(pastReplacement), o.start(o.Nodes...), o.waitHealthy, elapse(pastReplacement))
 }
 
 func (o *onceBed) brokenLink(ctx context.Context) error {
@@ -41,7 +41,7 @@ func (o *onceBed) brokenLink(ctx context.Context) error {
 		return err
 	}
 	cut := func(ctx context.Context, ends ...string) error { return o.Cut(ctx, ends[:1], ends[1:]) }
-	return o.keepsPods(ctx, o.inject("break the link", cut, leader, follower), o.lasts(2*pastReplacement), o.heal, o.whole)
+	return o.keepsPods(ctx, o.inject("break the link", cut, leader, follower), o.lasts(2*pastReplacement), o.heal, o.waitHealthy)
 }
 
 func (o *onceBed) fenceResets(ctx context.Context) error {
@@ -68,7 +68,7 @@ func (o *onceBed) fenceResets(ctx context.Context) error {
 		}
 		return err
 	}
-	return inTurn(ctx, o.isolate(node), o.moved(o.Others(node), "frozen-0"), isOff, o.heal, o.start(node), o.whole, o.runOn(o.Nodes, "frozen-0"))
+	return inTurn(ctx, o.isolate(node), o.moved(o.Others(node), "frozen-0"), isOff, o.heal, o.start(node), o.waitHealthy, o.runOn(o.Nodes, "frozen-0"))
 }
 
 // shrinks crashes one leader after the other. Of the last two nodes it crashes the
@@ -93,5 +93,5 @@ func (o *onceBed) shrinks(ctx context.Context) error {
 			return err
 		}
 	}
-	return inTurn(ctx, o.start(lost...), o.whole, o.runOn(o.Nodes, ids...))
+	return inTurn(ctx, o.start(lost...), o.waitHealthy, o.runOn(o.Nodes, ids...))
 }

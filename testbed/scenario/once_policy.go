@@ -29,7 +29,7 @@ func (o *onceBed) annotations(ctx context.Context) error {
 			workload{kind: kindDeployment, name: "newer", prefers: side[1]},
 			workload{name: everywhere, prefers: side[0], policy: "everywhere"}),
 		o.isolate(side...), o.moved(rest, "older", "newer", everywhere+"-0"), o.runOn(side, everywhere+"-0"),
-		o.heal, o.whole, o.runOn(o.Nodes, "older", "newer", everywhere+"-0"))
+		o.heal, o.waitHealthy, o.runOn(o.Nodes, "older", "newer", everywhere+"-0"))
 }
 
 func (o *onceBed) cronJobAndLease(ctx context.Context) error {
@@ -37,11 +37,11 @@ func (o *onceBed) cronJobAndLease(ctx context.Context) error {
 	return inTurn(ctx,
 		o.launch(workload{kind: kindCronJob, name: "cron"}),
 		o.createLease(side[0], "plain", nil), o.createLease(side[0], "limited", map[string]string{policyAnnotation: "once"}),
-		o.wholeAgain, o.isolate(side...), o.component(rest...), o.outside(side...), o.lasts(pastReplacement),
+		o.waitConverged, o.isolate(side...), o.component(rest...), o.outside(side...), o.lasts(pastReplacement),
 		o.call(rest[0], "write the annotated Lease", o.writeLease("limited")),
 		o.call(side[0], "write a plain Lease", o.writeLease("plain")),
 		o.leaseRefused(side[0], "limited"), o.startsOnlyOn(rest),
-		o.heal, o.whole, o.call(side[0], "write the annotated Lease", o.writeLease("limited")))
+		o.heal, o.waitHealthy, o.call(side[0], "write the annotated Lease", o.writeLease("limited")))
 }
 
 // startsOnlyOn waits for the next start of a pod. None may start on other nodes.

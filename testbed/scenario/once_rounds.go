@@ -17,7 +17,7 @@ const (
 	longPause = time.Minute
 	// The bounds are generous, as several clusters may share the machine. Times are printed.
 	faultBound  = 90 * time.Second  // until all pods run on a side that may run them
-	repairBound = 150 * time.Second // until the cluster is whole and all pods run
+	repairBound = 150 * time.Second // until the cluster is healthy and all pods run
 )
 
 // OnceRounds injects random faults, round after round. No identity may run twice, or
@@ -60,7 +60,7 @@ func (o *onceBed) playRound(ctx context.Context, round int, plan roundPlan, ids 
 	job := workload{kind: kindJob, name: fmt.Sprintf("job-%d", round)}
 	ids = append(slices.Clone(ids), job.name)
 	faults, repairs := o.stepsOf(plan)
-	if err := inTurn(ctx, append([]step{o.launch(job), o.bringHome(plan.victims())}, faults...)...); err != nil {
+	if err := inTurn(ctx, append([]step{o.launch(job), o.moveToPreferred(plan.victims())}, faults...)...); err != nil {
 		return "", err
 	}
 	if err := o.endure(ctx, plan, ids); err != nil {
@@ -72,7 +72,7 @@ func (o *onceBed) playRound(ctx context.Context, round int, plan roundPlan, ids 
 	// A pod that survives a resume has to show in this round's log.
 	settled := heartbeat.Now() + 2*resumeGrace
 	settle := func(ctx context.Context) error { return elapse(settled - heartbeat.Now())(ctx) }
-	if err := bounded(ctx, repairBound, o.whole, settle, o.runOn(o.Nodes, ids...), o.keptVolume("db-0")); err != nil {
+	if err := bounded(ctx, repairBound, o.waitHealthy, settle, o.runOn(o.Nodes, ids...), o.keptVolume("db-0")); err != nil {
 		return "", fmt.Errorf("after the repair: %w", err)
 	}
 	overlap, err := o.log.check()
@@ -89,8 +89,8 @@ func (o *onceBed) playRound(ctx context.Context, round int, plan roundPlan, ids 
 	})(ctx)
 }
 
-// bringHome moves the pods that prefer the nodes back there, so that faults hit pods.
-func (o *onceBed) bringHome(nodes []string) step {
+// moveToPreferred moves the pods that prefer the nodes back there, so that faults hit pods.
+func (o *onceBed) moveToPreferred(nodes []string) step {
 	return func(ctx context.Context) error {
 		_, ids := o.onePerNode()
 		for i, node := range o.Nodes {

@@ -46,8 +46,8 @@ func (b *Bed) outside(nodes ...string) step {
 	return b.reports("why it is not primary", func(s testbed.RunOnce) bool { return !s.Primary && s.Why != "" }, nodes...)
 }
 
-// whole waits until all nodes are ready, accept pods and are in the primary component.
-func (o *onceBed) whole(ctx context.Context) error {
+// waitHealthy waits until all nodes are ready, accept pods and are in the primary component.
+func (o *onceBed) waitHealthy(ctx context.Context) error {
 	err := o.every(ctx, 500*time.Millisecond, "all daemons are ready", func(ctx context.Context) error {
 		status, err := o.Status(ctx)
 		for _, n := range status.Nodes {

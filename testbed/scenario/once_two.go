@@ -37,7 +37,7 @@ func (o *onceBed) breakTiesBy(want string, flags ...string) step {
 			return err
 		}
 		for _, node := range o.Nodes {
-			if err := inTurn(ctx, o.stop(node), o.start(node), o.whole); err != nil {
+			if err := inTurn(ctx, o.stop(node), o.start(node), o.waitHealthy); err != nil {
 				return err
 			}
 		}
@@ -55,9 +55,9 @@ func (o *onceBed) onlySurvivor(ctx context.Context, winner, loser string) error 
 	return inTurn(ctx,
 		o.tieBreakerIs("node:"+winner), o.launch(sets...),
 		o.isolate(loser), o.moved([]string{winner}, ids...), o.component(winner), o.outside(loser),
-		o.heal, o.whole, o.tieBreakerIs("node:"+winner),
+		o.heal, o.waitHealthy, o.tieBreakerIs("node:"+winner),
 		o.crash(winner), o.outside(loser), o.stayDown(ids...),
-		o.start(winner), o.whole, o.runOn(o.Nodes, ids...))
+		o.start(winner), o.waitHealthy, o.runOn(o.Nodes, ids...))
 }
 
 func (o *onceBed) tieByLeader(ctx context.Context) error {
@@ -82,7 +82,7 @@ func (o *onceBed) tieByNobody(ctx context.Context) error {
 	last, lost := o.Nodes[0], o.Nodes[1]
 	return inTurn(ctx,
 		o.breakTiesBy("none", "--tie-breaker=none"), o.launch(sets...),
-		o.isolate(lost), o.outside(o.Nodes...), o.stayDown(ids...), o.heal, o.whole, o.runOn(o.Nodes, ids...),
+		o.isolate(lost), o.outside(o.Nodes...), o.stayDown(ids...), o.heal, o.waitHealthy, o.runOn(o.Nodes, ids...),
 		o.crash(lost), o.outside(last), o.stayDown(ids...),
 		o.inject("remove", func(ctx context.Context, nodes ...string) error {
 			_, err := o.on(ctx, last, nil, append([]string{"moot", "remove"}, nodes...)...)
@@ -99,7 +99,7 @@ func (o *onceBed) eitherLost(ctx context.Context) error {
 	sets, ids := o.onePerNode()
 	steps := []step{o.launch(sets...)}
 	for _, victim := range []string{follower, leader} {
-		steps = append(steps, o.crash(victim), o.moved(o.Others(victim), ids...), o.start(victim), o.whole, o.tieBreakerIs("witness"))
+		steps = append(steps, o.crash(victim), o.moved(o.Others(victim), ids...), o.start(victim), o.waitHealthy, o.tieBreakerIs("witness"))
 	}
 	return inTurn(ctx, steps...)
 }
@@ -112,7 +112,7 @@ func (o *onceBed) oneSideWins(ctx context.Context) error {
 	winner := o.log.latest(ids[0], o.Nodes).Node
 	return inTurn(ctx,
 		o.runOn([]string{winner}, ids...), o.component(winner), o.outside(o.Others(winner)...),
-		o.heal, o.whole, o.runOn([]string{winner}, ids...), o.tieBreakerIs("witness"))
+		o.heal, o.waitHealthy, o.runOn([]string{winner}, ids...), o.tieBreakerIs("witness"))
 }
 
 func (o *onceBed) witnessAway(ctx context.Context, w *witness) error {
@@ -125,7 +125,7 @@ func (o *onceBed) witnessAway(ctx context.Context, w *witness) error {
 		return err
 	}
 	w.restart(ctx)
-	return inTurn(ctx, o.runOn(o.Nodes, ids...), o.heal, o.whole, o.runOn(o.Nodes, ids...))
+	return inTurn(ctx, o.runOn(o.Nodes, ids...), o.heal, o.waitHealthy, o.runOn(o.Nodes, ids...))
 }
 
 // witness runs moot witness on a separate machine.

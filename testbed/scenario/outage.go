@@ -61,7 +61,7 @@ func (b *Bed) Outage(ctx context.Context, order []string) error {
 	if err := b.Start(ctx, crashed...); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	b.Printf("started again: one cluster, equal digests after %s", seconds(time.Since(began)))

@@ -14,14 +14,14 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// split is a partition between two sets of nodes, with the objects that both sides edit.
-type split struct {
+// partition has the two sides of the cluster, and the objects that both sides edit.
+type partition struct {
 	*space
 	left, right []string
 	doomed      *space // the namespace that the left side deletes
 }
 
-// Split partitions the nodes into two sets for a while and makes conflicting edits:
+// PartitionAndMerge partitions the nodes into two sets for a while and makes conflicting edits:
 //
 //   - different fields of the same object, and the same field
 //   - a delete against an update, and a create against a create
@@ -31,17 +31,17 @@ type split struct {
 //
 // After the partition heals, the digests must be equal, every Deployment must have exactly its
 // desired replicas, nothing else may run, and every node must list the losing values.
-func (b *Bed) Split(ctx context.Context, left, right []string, hold time.Duration) error {
-	s, err := b.prepareSplit(ctx, left, right)
+func (b *Bed) PartitionAndMerge(ctx context.Context, left, right []string, duration time.Duration) error {
+	s, err := b.preparePartition(ctx, left, right)
 	if err != nil {
 		return err
 	}
-	end := time.NewTimer(hold)
+	end := time.NewTimer(duration)
 	defer end.Stop()
 	if err := b.Cut(ctx, left, right); err != nil {
 		return err
 	}
-	if err := s.whileCut(ctx); err != nil {
+	if err := s.whilePartitioned(ctx); err != nil {
 		return err
 	}
 	select {
@@ -53,14 +53,14 @@ func (b *Bed) Split(ctx context.Context, left, right []string, hold time.Duratio
 	if err := b.Heal(ctx); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	b.Printf("%s | %s partitioned for %s or more: equal digests %s after it healed",
-		strings.Join(left, ","), strings.Join(right, ","), seconds(hold), seconds(time.Since(began)))
+		strings.Join(left, ","), strings.Join(right, ","), seconds(duration), seconds(time.Since(began)))
 	// Run all checks, because one failure may explain another.
 	var broken error
-	for _, check := range []func(context.Context) error{s.mergedFields, s.mergedLives, s.mergedNamespace, s.mergedReplicas, s.mergedAddresses, s.mergeTold} {
+	for _, check := range []func(context.Context) error{s.mergedFields, s.mergedIncarnations, s.mergedNamespace, s.mergedReplicas, s.mergedAddresses, s.conflictsReported} {
 		broken = errors.Join(broken, check(ctx))
 	}
 	if broken != nil {
@@ -72,14 +72,14 @@ func (b *Bed) Split(ctx context.Context, left, right []string, hold time.Duratio
 	return s.end(ctx, left[0])
 }
 
-// prepareSplit creates the objects that both sides start with.
-func (b *Bed) prepareSplit(ctx context.Context, left, right []string) (*split, error) {
+// preparePartition creates the objects that both sides start with.
+func (b *Bed) preparePartition(ctx context.Context, left, right []string) (*partition, error) {
 	via := left[0]
 	sp, err := b.space(ctx, "split", via)
 	if err != nil {
 		return nil, err
 	}
-	s := &split{space: sp, left: left, right: right}
+	s := &partition{space: sp, left: left, right: right}
 	if s.doomed, err = b.space(ctx, "split-doomed", via); err != nil {
 		return nil, err
 	}
@@ -131,9 +131,9 @@ func (s *space) finalizers(ctx context.Context, via, name string, want ...string
 	return nil
 }
 
-// whileCut edits on both sides, always the left first, and checks that each side works
+// whilePartitioned edits on both sides, always the left first, and checks that each side works
 // independently.
-func (s *split) whileCut(ctx context.Context) error {
+func (s *partition) whilePartitioned(ctx context.Context) error {
 	l, r := s.left[0], s.right[0]
 	for _, side := range [][]string{s.left, s.right} {
 		leader, err := s.OneLeader(ctx, side)
@@ -184,14 +184,14 @@ func (s *split) whileCut(ctx context.Context) error {
 }
 
 // deleteDoomed deletes the namespace and waits until it is gone on that side.
-func (s *split) deleteDoomed(ctx context.Context, via string) error {
+func (s *partition) deleteDoomed(ctx context.Context, via string) error {
 	if err := s.doomed.end(ctx, via); err != nil {
 		return err
 	}
 	return s.noNamespace(ctx, via)
 }
 
-func (s *split) noNamespace(ctx context.Context, via string) error {
+func (s *partition) noNamespace(ctx context.Context, via string) error {
 	c, err := s.Client(via)
 	if err != nil {
 		return err
@@ -209,7 +209,7 @@ func (s *split) noNamespace(ctx context.Context, via string) error {
 }
 
 // mergedFields checks the objects whose fields were edited.
-func (s *split) mergedFields(ctx context.Context) error {
+func (s *partition) mergedFields(ctx context.Context) error {
 	for _, node := range s.Nodes {
 		got, err := s.data(ctx, node, "fields")
 		if err != nil {
@@ -233,8 +233,8 @@ func (s *split) mergedFields(ctx context.Context) error {
 	return nil
 }
 
-// mergedLives checks the objects that were created and deleted.
-func (s *split) mergedLives(ctx context.Context) error {
+// mergedIncarnations checks the objects that were created and deleted.
+func (s *partition) mergedIncarnations(ctx context.Context) error {
 	for _, node := range s.Nodes {
 		for _, name := range []string{"deleted", "finalized"} {
 			got, err := s.data(ctx, node, name)
@@ -263,7 +263,7 @@ func (s *split) mergedLives(ctx context.Context) error {
 }
 
 // mergedNamespace checks the objects created in a namespace that the other side deleted.
-func (s *split) mergedNamespace(ctx context.Context) error {
+func (s *partition) mergedNamespace(ctx context.Context) error {
 	for _, node := range s.Nodes {
 		if err := s.noNamespace(ctx, node); err != nil {
 			return err
@@ -286,7 +286,7 @@ func (s *split) mergedNamespace(ctx context.Context) error {
 }
 
 // mergedReplicas checks the Deployments and the containers that actually run.
-func (s *split) mergedReplicas(ctx context.Context) error {
+func (s *partition) mergedReplicas(ctx context.Context) error {
 	for _, name := range []string{"scaled", "steady", "only-left", "only-right"} {
 		for _, node := range s.Nodes {
 			if err := s.settle(ctx, node, name, s.Nodes); err != nil {
@@ -315,10 +315,10 @@ func (s *split) mergedReplicas(ctx context.Context) error {
 	return nil
 }
 
-// mergeTold checks the Events about the conflicts.
-func (s *split) mergeTold(ctx context.Context) error {
+// conflictsReported checks the Events about the conflicts.
+func (s *partition) conflictsReported(ctx context.Context) error {
 	for _, name := range []string{"field", "scaled"} {
-		if err := s.told(ctx, s.left[0], name); err != nil {
+		if err := s.waitConflictEvent(ctx, s.left[0], name); err != nil {
 			return err
 		}
 	}

@@ -17,7 +17,7 @@ const (
 )
 
 // expose creates a Service that requests the contested address.
-func (s *split) expose(ctx context.Context, via, name string) error {
+func (s *partition) expose(ctx context.Context, via, name string) error {
 	c, err := s.Client(via)
 	if err != nil {
 		return err
@@ -37,7 +37,7 @@ func (s *split) expose(ctx context.Context, via, name string) error {
 
 // mergedAddresses checks the Services that got the same address. One must keep it; the other must
 // get a new one and report that.
-func (s *split) mergedAddresses(ctx context.Context) error {
+func (s *partition) mergedAddresses(ctx context.Context) error {
 	var moved corev1.Service
 	for _, node := range s.Nodes {
 		c, err := s.Client(node)
@@ -71,7 +71,7 @@ func (s *split) mergedAddresses(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := s.told(ctx, s.left[0], moved.Name); err != nil {
+	if err := s.waitConflictEvent(ctx, s.left[0], moved.Name); err != nil {
 		return err
 	}
 	s.Printf("one address given to two Services: %s got %s and node port %d instead, and an Event reports it", moved.Name, moved.Spec.ClusterIP, moved.Spec.Ports[0].NodePort)

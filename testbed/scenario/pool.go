@@ -190,7 +190,7 @@ func (p *pooled) goes(ctx context.Context, rounds int, end func(context.Context,
 			return "", fmt.Errorf("%s: no answer for %s, more than %s: %v%s", move, seconds(report.Gap), seconds(p.bound), report.Errors, when(report))
 		}
 		back, err := p.during(ctx, func() error {
-			if err := errors.Join(p.Start(ctx, before), p.WaitWhole(ctx, p.Nodes)); err != nil {
+			if err := errors.Join(p.Start(ctx, before), p.WaitOneCluster(ctx, p.Nodes)); err != nil {
 				return err
 			}
 			return p.soon(ctx, "the address back", func(ctx context.Context) error {
@@ -337,7 +337,7 @@ func (p *pooled) apart(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	if err := errors.Join(p.Heal(ctx), p.WaitWhole(ctx, p.Nodes)); err != nil {
+	if err := errors.Join(p.Heal(ctx), p.WaitOneCluster(ctx, p.Nodes)); err != nil {
 		return "", err
 	}
 	err := p.soon(ctx, "one Service with the address", func(ctx context.Context) error {
@@ -352,7 +352,7 @@ func (p *pooled) apart(ctx context.Context) (string, error) {
 		if a, b := older.Status.LoadBalancer.Ingress, younger.Status.LoadBalancer.Ingress; len(a) != 1 || len(b) != 0 {
 			return fmt.Errorf("the older has %v, the younger %v", a, b)
 		}
-		return p.toldOf(ctx, younger, "has port tcp/80 of the address "+p.asked)
+		return p.hasEvent(ctx, younger, "has port tcp/80 of the address "+p.asked)
 	})
 	if err != nil {
 		return "", err

@@ -16,8 +16,8 @@ import (
 // mustStop is the exit status of a daemon that must not be restarted.
 const mustStop = "exit status 78"
 
-// Guarded checks that new namespaces enforce baseline Pod Security, on nodes configured for it.
-func (b *Bed) Guarded(ctx context.Context) error {
+// PodSecurity checks that new namespaces enforce baseline Pod Security, on nodes configured for it.
+func (b *Bed) PodSecurity(ctx context.Context) error {
 	via := b.Nodes[0]
 	if _, err := b.Kubectl(ctx, via, "create", "namespace", "guarded"); err != nil {
 		return err
@@ -77,7 +77,7 @@ func (b *Bed) Removed(ctx context.Context) error {
 	if err := b.eventually(ctx, gone+" stops again", func(ctx context.Context) error { return b.hasStopped(ctx, gone) }); err != nil {
 		return err
 	}
-	if err := b.WaitWhole(ctx, others); err != nil {
+	if err := b.WaitOneCluster(ctx, others); err != nil {
 		return err
 	}
 	if err := b.Wipe(ctx, gone); err != nil {
@@ -87,7 +87,7 @@ func (b *Bed) Removed(ctx context.Context) error {
 		return err
 	}
 	b.Printf("with an empty disk and a token it is a member again")
-	return b.wholeAgain(ctx)
+	return b.waitConverged(ctx)
 }
 
 // openStreams starts a watch and an exec from one node through another node's API. The channel

@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// PutBack rolls a node's disk back to an earlier state and boots it with its link down, so that it
+// RestoredDisk rolls a node's disk back to an earlier state and boots it with its link down, so that it
 // writes before it contacts the others. Neither the rolled-back writes nor the new ones may be
 // missing in the end.
-func (b *Bed) PutBack(ctx context.Context, node string, writes int) error {
+func (b *Bed) RestoredDisk(ctx context.Context, node string, writes int) error {
 	s, err := b.space(ctx, "putback", node)
 	if err != nil {
 		return err
@@ -18,20 +18,20 @@ func (b *Bed) PutBack(ctx context.Context, node string, writes int) error {
 	if err := s.writeOnce(ctx, log, node, "before"); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	if err := b.Crash(ctx, node); err != nil {
 		return err
 	}
-	putBack, err := b.Snapshot(ctx, node)
+	rollBack, err := b.Snapshot(ctx, node)
 	if err != nil {
 		return err
 	}
 	if err := b.Start(ctx, node); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	for i := range writes {
@@ -42,7 +42,7 @@ func (b *Bed) PutBack(ctx context.Context, node string, writes int) error {
 	if err := b.Crash(ctx, node); err != nil {
 		return err
 	}
-	if err := putBack(ctx); err != nil {
+	if err := rollBack(ctx); err != nil {
 		return err
 	}
 	if err := b.Unplug(ctx, node, false); err != nil {
@@ -62,7 +62,7 @@ func (b *Bed) PutBack(ctx context.Context, node string, writes int) error {
 	if err := b.Plug(ctx, node); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	if err := log.check(ctx, s, b.Nodes); err != nil {

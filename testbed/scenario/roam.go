@@ -26,30 +26,30 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// door is one address that leads to a changing node, like a virtual IP or a client's list of
+// virtualAddress is one address that forwards to a changing node, like a virtual IP or a client's list of
 // servers.
-type door struct {
+type virtualAddress struct {
 	b    *Bed
 	mu   sync.Mutex
 	node string
 	open map[net.Conn]bool
 }
 
-// doorConn is a connection that the door closes when it moves.
-type doorConn struct {
+// virtualConn is a connection that the virtual address closes when it moves.
+type virtualConn struct {
 	net.Conn
-	door *door
+	virtualAddress *virtualAddress
 }
 
-// Close closes the connection and removes it from the door.
-func (c *doorConn) Close() error {
-	c.door.mu.Lock()
-	delete(c.door.open, c)
-	c.door.mu.Unlock()
+// Close closes the connection and removes it from the virtual address.
+func (c *virtualConn) Close() error {
+	c.virtualAddress.mu.Lock()
+	delete(c.virtualAddress.open, c)
+	c.virtualAddress.mu.Unlock()
 	return c.Conn.Close()
 }
 
-func (d *door) dial(ctx context.Context, _, _ string) (net.Conn, error) {
+func (d *virtualAddress) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	d.mu.Lock()
 	node := d.node
 	d.mu.Unlock()
@@ -63,7 +63,7 @@ func (d *door) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn := &doorConn{Conn: raw, door: d}
+	conn := &virtualConn{Conn: raw, virtualAddress: d}
 	d.mu.Lock()
 	d.open[conn] = true
 	moved := d.node != node
@@ -74,8 +74,8 @@ func (d *door) dial(ctx context.Context, _, _ string) (net.Conn, error) {
 	return conn, nil
 }
 
-// move switches the door to another node and closes the open connections.
-func (d *door) move(node string) {
+// move switches the virtual address to another node and closes the open connections.
+func (d *virtualAddress) move(node string) {
 	d.mu.Lock()
 	d.node = node
 	var open []net.Conn
@@ -88,8 +88,8 @@ func (d *door) move(node string) {
 	}
 }
 
-// client returns a client that connects through the door, unaware of the node behind it.
-func (d *door) client() (kubernetes.Interface, error) {
+// client returns a client that connects through the virtual address, unaware of the node behind it.
+func (d *virtualAddress) client() (kubernetes.Interface, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", d.b.File(d.b.Nodes[0], "/var/lib/moot/kubeconfig"))
 	if err != nil {
 		return nil, err
@@ -112,7 +112,7 @@ func (b *Bed) Roam(ctx context.Context, moves int, seed uint64) error {
 	if err != nil {
 		return err
 	}
-	d := &door{b: b, node: b.Nodes[0], open: map[net.Conn]bool{}}
+	d := &virtualAddress{b: b, node: b.Nodes[0], open: map[net.Conn]bool{}}
 	client, err := d.client()
 	if err != nil {
 		return err
@@ -215,9 +215,9 @@ func (s *space) there(ctx context.Context, node, name string) (there bool, err e
 	return there, err
 }
 
-// roamMoves moves the door. After each move it tries an update based on a read from before the
+// roamMoves moves the virtual address. After each move it tries an update based on a read from before the
 // move.
-func (s *space) roamMoves(ctx context.Context, d *door, c kubernetes.Interface, moves int, rnd *rand.Rand) error {
+func (s *space) roamMoves(ctx context.Context, d *virtualAddress, c kubernetes.Interface, moves int, rnd *rand.Rand) error {
 	maps := c.CoreV1().ConfigMaps(s.name)
 	if err := s.config(ctx, d.node, "read-here", map[string]string{"n": "0"}); err != nil {
 		return err
@@ -294,8 +294,8 @@ func (s *space) reflects(ctx context.Context, store cache.Store) error {
 					return fmt.Errorf("%s is cached with %q, %s has %q", want.Name, have.Data["n"], node, want.Data["n"])
 				}
 			}
-			if held := len(store.ListKeys()); held != len(all.Items) {
-				return fmt.Errorf("%d objects are cached, %s has %d", held, node, len(all.Items))
+			if cached := len(store.ListKeys()); cached != len(all.Items) {
+				return fmt.Errorf("%d objects are cached, %s has %d", cached, node, len(all.Items))
 			}
 		}
 		return nil

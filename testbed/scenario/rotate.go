@@ -48,7 +48,7 @@ func (b *Bed) RotateAll(ctx context.Context, faults bool) error {
 		return err
 	}
 	b.Printf("all keys of %d members replaced in %s", len(b.Nodes), seconds(time.Since(began)))
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	if err := s.checkReplaced(ctx, via, old); err != nil {

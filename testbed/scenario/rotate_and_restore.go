@@ -53,7 +53,7 @@ func (b *Bed) Rotate(ctx context.Context) error {
 		return err
 	}
 	b.Printf("keys of %d members replaced in %s; %d writes meanwhile, the slowest %s, none failed", len(b.Nodes), seconds(took), writes, millis(slowest))
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	now, err := b.OneLeader(ctx, b.Nodes)
@@ -76,7 +76,7 @@ func (b *Bed) Rotate(ctx context.Context) error {
 	if err := b.Start(ctx, by); err != nil {
 		return err
 	}
-	if err := b.wholeAgain(ctx); err != nil {
+	if err := b.waitConverged(ctx); err != nil {
 		return err
 	}
 	data, err := s.data(ctx, by, fmt.Sprintf("w%04d", writes-1))
@@ -205,7 +205,7 @@ func (s *space) restoreFresh(ctx context.Context, node, file string) error {
 		return err
 	}
 	rest := s.Others(node)
-	if err := s.WaitWhole(ctx, rest); err != nil {
+	if err := s.WaitOneCluster(ctx, rest); err != nil {
 		return fmt.Errorf("the old cluster: %w", err)
 	}
 	if data, err := s.data(ctx, rest[0], "new"); err != nil || data["is"] != "now" {
@@ -214,5 +214,5 @@ func (s *space) restoreFresh(ctx context.Context, node, file string) error {
 	if err := s.rejoin(ctx, node); err != nil {
 		return err
 	}
-	return s.wholeAgain(ctx)
+	return s.waitConverged(ctx)
 }

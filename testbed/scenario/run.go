@@ -23,9 +23,9 @@ type Options struct {
 	// Older is the subdirectory of Bin with the version that nodes start with. Empty means Bin
 	// itself.
 	Older string
-	// Rival configures the machines to run another system instead of Moot. The do function of Run
+	// OtherSystem configures the machines to run another system instead of Moot. The do function of Run
 	// must then form the cluster.
-	Rival func(*testbed.Config)
+	OtherSystem func(*testbed.Config)
 	// Daemon holds additional flags for all daemons.
 	Daemon []string
 	// Nodes is the number of nodes.
@@ -74,7 +74,7 @@ func Run(ctx context.Context, o Options, do func(context.Context, *Bed) error) (
 	if err != nil {
 		return err
 	}
-	release, err := guard(o.Bin, dir)
+	release, err := startCleaner(o.Bin, dir)
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(dir))
 	}
@@ -83,8 +83,8 @@ func Run(ctx context.Context, o Options, do func(context.Context, *Bed) error) (
 	cfg.Version, cfg.Disk, cfg.DaemonArgs = o.Older, o.Disk, o.Daemon
 	cfg.Init = filepath.Join(o.Bin, "testbed") // this program may be much larger
 	cfg.Progress = o.Progress
-	if o.Rival != nil {
-		o.Rival(&cfg)
+	if o.OtherSystem != nil {
+		o.OtherSystem(&cfg)
 	}
 	c, err := testbed.New(cfg)
 	if err != nil {
@@ -109,8 +109,8 @@ func Run(ctx context.Context, o Options, do func(context.Context, *Bed) error) (
 	return do(ctx, b)
 }
 
-// guard starts a process that removes the cluster if this process dies without calling release.
-func guard(bin, dir string) (release func(), err error) {
+// startCleaner starts a process that removes the cluster if this process dies without calling release.
+func startCleaner(bin, dir string) (release func(), err error) {
 	ours, theirs, err := os.Pipe()
 	if err != nil {
 		return nil, err

@@ -228,8 +228,8 @@ func (e *external) containers(ctx context.Context) (map[string]string, error) {
 	return ids, err
 }
 
-// whole waits until all pods are ready, and compares their containers with before.
-func (e *external) whole(ctx context.Context, before map[string]string) error {
+// waitHealthy waits until all pods are ready, and compares their containers with before.
+func (e *external) waitHealthy(ctx context.Context, before map[string]string) error {
 	if err := e.settle(ctx, e.via, "web", e.Nodes); err != nil {
 		return err
 	}
@@ -269,7 +269,7 @@ func (e *external) restartDaemons(ctx context.Context) (string, error) {
 		if err := e.Start(ctx, node); err != nil {
 			return "", err
 		}
-		if err := e.whole(ctx, before); err != nil {
+		if err := e.waitHealthy(ctx, before); err != nil {
 			return "", err
 		}
 	}
@@ -290,7 +290,7 @@ func (e *external) restartRuntimes(ctx context.Context) (string, error) {
 	if err := e.scale(ctx, e.via, "web", 9); err != nil {
 		return "", err
 	}
-	return "3 further pods run, the others have the same containers", e.whole(ctx, before)
+	return "3 further pods run, the others have the same containers", e.waitHealthy(ctx, before)
 }
 
 // reboot starts the daemon once before containerd, and then after it.

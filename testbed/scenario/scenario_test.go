@@ -47,11 +47,11 @@ func TestSightings(t *testing.T) {
 	}
 }
 
-func TestCutWord(t *testing.T) {
-	if rest, ok := cutWord("a b a", "a"); !ok || rest != "b a" {
+func TestRemoveWord(t *testing.T) {
+	if rest, ok := removeWord("a b a", "a"); !ok || rest != "b a" {
 		t.Errorf("%q, %t", rest, ok)
 	}
-	if rest, ok := cutWord("ab", "a"); ok || rest != "ab" {
+	if rest, ok := removeWord("ab", "a"); ok || rest != "ab" {
 		t.Errorf("%q, %t", rest, ok)
 	}
 }

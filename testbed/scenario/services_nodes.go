@@ -46,7 +46,7 @@ func (s *shop) nodes(ctx context.Context) (string, error) {
 	}
 	errs = append(errs, s.given(ctx, "front", s.Others(last)))
 	gone := time.Since(began)
-	if err := errors.Join(s.Start(ctx, last), s.WaitWhole(ctx, s.Nodes)); err != nil {
+	if err := errors.Join(s.Start(ctx, last), s.WaitOneCluster(ctx, s.Nodes)); err != nil {
 		return "", errors.Join(append(errs, err)...)
 	}
 	errs = append(errs, s.given(ctx, "front", s.Nodes))
@@ -89,12 +89,12 @@ func (s *shop) pending(ctx context.Context, name string, port int32, why string)
 	if err != nil {
 		return err
 	}
-	err = s.soon(ctx, "an Event on "+name, func(ctx context.Context) error { return s.toldOf(ctx, svc, why) })
+	err = s.soon(ctx, "an Event on "+name, func(ctx context.Context) error { return s.hasEvent(ctx, svc, why) })
 	return errors.Join(err, s.given(ctx, name, nil))
 }
 
-// toldOf returns an error unless an Event on the Service gives the reason.
-func (s *shop) toldOf(ctx context.Context, svc *corev1.Service, why string) error {
+// hasEvent returns an error unless an Event on the Service gives the reason.
+func (s *shop) hasEvent(ctx context.Context, svc *corev1.Service, why string) error {
 	c, err := s.Client(s.via)
 	if err != nil {
 		return err

@@ -47,7 +47,7 @@ func (b *Bed) Stranger(ctx context.Context, victim string, d time.Duration, scan
 		return err
 	}
 	took := time.Since(began)
-	if err := b.WaitWhole(ctx, b.Nodes); err != nil {
+	if err := b.WaitOneCluster(ctx, b.Nodes); err != nil {
 		return err
 	}
 	if now, err := b.OneLeader(ctx, b.Nodes); err != nil || now != leader {

@@ -20,9 +20,9 @@ const (
 	quotaLimit   = 10
 	quotaCreates = 15 // at once
 
-	evictionRounds = 40
-	guardedPods    = 6 // all of them evicted at once
-	guardedStay    = 4
+	evictionRounds     = 40
+	budgetPods         = 6 // all of them evicted at once
+	budgetMinAvailable = 4
 )
 
 // quotas repeatedly creates more objects at once than a quota allows.
@@ -98,7 +98,7 @@ func (o *observers) fillQuota(ctx context.Context) (int, error) {
 func (o *observers) evictions(ctx context.Context) error {
 	labels := map[string]string{"app": "guarded"}
 	budgets := o.apis[o.Nodes[0]].PolicyV1().PodDisruptionBudgets(o.name)
-	stay := intstr.FromInt32(guardedStay)
+	stay := intstr.FromInt32(budgetMinAvailable)
 	if _, err := budgets.Create(ctx, &policyv1.PodDisruptionBudget{
 		ObjectMeta: metav1.ObjectMeta{Name: "guarded"},
 		Spec:       policyv1.PodDisruptionBudgetSpec{MinAvailable: &stay, Selector: &metav1.LabelSelector{MatchLabels: labels}},
@@ -107,12 +107,12 @@ func (o *observers) evictions(ctx context.Context) error {
 	}
 	evicted, violated := 0, 0
 	for round := range evictionRounds {
-		if err := o.guard(ctx, round, labels); err != nil {
+		if err := o.startMissingPods(ctx, round, labels); err != nil {
 			return err
 		}
 		if err := o.eventually(ctx, "a budget that allows evictions", func(ctx context.Context) error {
 			b, err := budgets.Get(ctx, "guarded", metav1.GetOptions{})
-			if err == nil && (b.Status.CurrentHealthy != guardedPods || b.Status.DisruptionsAllowed != guardedPods-guardedStay) {
+			if err == nil && (b.Status.CurrentHealthy != budgetPods || b.Status.DisruptionsAllowed != budgetPods-budgetMinAvailable) {
 				err = fmt.Errorf("its status is %+v", b.Status)
 			}
 			return err
@@ -124,14 +124,14 @@ func (o *observers) evictions(ctx context.Context) error {
 			return err
 		}
 		evicted += gone
-		if gone > guardedPods-guardedStay {
+		if gone > budgetPods-budgetMinAvailable {
 			violated++
 		}
 	}
 	o.Printf("%d times %d evictions at once through %d nodes, where a budget allows %d: %d pods evicted, %d times too many",
-		evictionRounds, guardedPods, len(o.Nodes), guardedPods-guardedStay, evicted, violated)
+		evictionRounds, budgetPods, len(o.Nodes), budgetPods-budgetMinAvailable, evicted, violated)
 	if violated > 0 || evicted == 0 {
-		return fmt.Errorf("%d of %d times fewer than %d pods were left, %d evicted", violated, evictionRounds, guardedStay, evicted)
+		return fmt.Errorf("%d of %d times fewer than %d pods were left, %d evicted", violated, evictionRounds, budgetMinAvailable, evicted)
 	}
 	return nil
 }
@@ -155,15 +155,15 @@ func (o *observers) evictAll(ctx context.Context) (int, error) {
 	return len(pods) - len(left), errors.Join(append(errs, err)...)
 }
 
-// guard starts the pods that are missing.
-func (o *observers) guard(ctx context.Context, round int, labels map[string]string) error {
+// startMissingPods starts the pods that are missing.
+func (o *observers) startMissingPods(ctx context.Context, round int, labels map[string]string) error {
 	there, err := o.pods(ctx, o.Nodes[0], "guarded")
 	if err != nil {
 		return err
 	}
 	template := deployment("guarded", labels, 0).Spec.Template
 	template.Spec.Containers[0].ReadinessProbe = nil // ready as soon as it runs, and until it is evicted
-	for i := range guardedPods - len(there) {
+	for i := range budgetPods - len(there) {
 		pod := &corev1.Pod{ObjectMeta: *template.ObjectMeta.DeepCopy(), Spec: template.Spec}
 		pod.Name = fmt.Sprintf("guarded-%d-%d", round, i)
 		if _, err := o.apis[o.Nodes[0]].CoreV1().Pods(o.name).Create(ctx, pod, metav1.CreateOptions{}); err != nil {

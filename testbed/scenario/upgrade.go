@@ -28,7 +28,7 @@ type upgrade struct {
 	apart      bool // the older version cannot share a history
 	log        *ledger
 	power      power
-	held       string // unchanging objects, as stored by the older version
+	unchanged  string // unchanging objects, as stored by the older version
 	containers string // that ran under the older version
 }
 
@@ -100,7 +100,7 @@ func (u *upgrade) leaveOneBehind(ctx context.Context) error {
 
 // fill deploys typical workloads and records the objects and containers.
 func (u *upgrade) fill(ctx context.Context) error {
-	if err := u.WaitWhole(ctx, u.Nodes); err != nil {
+	if err := u.WaitOneCluster(ctx, u.Nodes); err != nil {
 		return err
 	}
 	m, err := u.Membership(ctx, u.client)
@@ -122,7 +122,7 @@ func (u *upgrade) fill(ctx context.Context) error {
 	if _, err := u.Kubectl(ctx, u.client, "-n", u.name, "rollout", "status", "statefulset/db", "--timeout=5m"); err != nil {
 		return err
 	}
-	if u.held, err = u.objects(ctx, u.client); err != nil {
+	if u.unchanged, err = u.objects(ctx, u.client); err != nil {
 		return err
 	}
 	if u.containers, err = u.running(ctx, u.client); err != nil {
@@ -200,7 +200,7 @@ func (u *upgrade) upgradeNode(ctx context.Context, node string) error {
 // no longer than promised.
 func (u *upgrade) underClients(ctx context.Context, what string, allowed tolerance, do func(context.Context) error) error {
 	err := u.tryFault(ctx, fault{what: what, allowed: allowed, do: do, after: func(ctx context.Context) error {
-		return errors.Join(u.WaitWhole(ctx, u.Nodes), u.backendsReady(ctx, u.Nodes))
+		return errors.Join(u.WaitOneCluster(ctx, u.Nodes), u.backendsReady(ctx, u.Nodes))
 	}}, promised)
 	if err != nil {
 		return fmt.Errorf("%s: %w", what, err)
@@ -251,14 +251,14 @@ func (u *upgrade) warned(ctx context.Context, via string) error {
 		if err != nil {
 			return err
 		}
-		want, told := strings.Join(older, ", "), ""
+		want, reported := strings.Join(older, ", "), ""
 		for _, w := range m.Warnings {
 			if _, rest, ok := strings.Cut(w, "older version of moot on "); ok {
-				told, _, _ = strings.Cut(rest, ":")
+				reported, _, _ = strings.Cut(rest, ":")
 			}
 		}
-		if told != want {
-			return fmt.Errorf("it names %q, not %q", told, want)
+		if reported != want {
+			return fmt.Errorf("it names %q, not %q", reported, want)
 		}
 		return nil
 	})
@@ -295,8 +295,8 @@ func (u *upgrade) oneHistory(ctx context.Context) error {
 // resourceVersion.
 func (u *upgrade) sameObjects(now string) error {
 	const version = "    resourceVersion: "
-	if withoutLines(now, version) != withoutLines(u.held, version) {
-		return fmt.Errorf("objects that nobody changed are\n%s\nwere\n%s", now, u.held)
+	if withoutLines(now, version) != withoutLines(u.unchanged, version) {
+		return fmt.Errorf("objects that nobody changed are\n%s\nwere\n%s", now, u.unchanged)
 	}
 	return nil
 }

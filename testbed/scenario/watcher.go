@@ -30,7 +30,7 @@ func (f *follower) follow(ctx context.Context, last string) {
 	wait := time.NewTicker(observeEvery)
 	defer wait.Stop()
 	for ctx.Err() == nil {
-		node := f.home()
+		node := f.preferredNode()
 		if f.moves {
 			node = f.anywhere()
 		}

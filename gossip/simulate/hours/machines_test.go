@@ -262,20 +262,20 @@ func (m *machines) stop(n *simulate.Node) {
 func (m *machines) kill(n *simulate.Node) {
 	m.t.Helper()
 	m.Net.Reset(n.Addr.Addr())
-	m.cutShort(n, 100)
+	m.interrupt(n, 100)
 }
 
 // crash simulates a power loss: the node's peers receive nothing more, and some unsynced data is
 // lost.
 func (m *machines) crash(n *simulate.Node) {
 	m.t.Helper()
-	m.cutShort(n, m.rng.IntN(101))
+	m.interrupt(n, m.rng.IntN(101))
 	if err := os.Remove(m.runFile(n)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		m.t.Fatal(err)
 	}
 }
 
-func (m *machines) cutShort(n *simulate.Node, kept int) {
+func (m *machines) interrupt(n *simulate.Node, kept int) {
 	m.t.Helper()
 	m.Net.PowerOff(n.Addr.Addr()) // it must send nothing during cleanup
 	own := m.machine[n]

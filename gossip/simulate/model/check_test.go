@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-const anyFault = Cut | Isolate | Pause | Crash
+const anyFault = LinkFailure | Isolate | Pause | Crash
 
 // TestProtocol explores what two and three nodes reach in seconds.
 func TestProtocol(t *testing.T) {
@@ -18,7 +18,7 @@ func TestProtocol(t *testing.T) {
 		{Nodes: 2, Writes: 2, Faults: anyFault | LostAnswer | Handover, MaxFaults: 3},
 		{Nodes: 3, Writes: 1, Faults: anyFault, MaxFaults: 1, Progress: true},
 		{Nodes: 3, Writes: 2, Faults: Pause, MaxFaults: 2, FastDiscovery: true, ConfirmAll: true},
-		{Nodes: 4, Faults: RedundantCut, Progress: true},
+		{Nodes: 4, Faults: RedundantLinkFailure, Progress: true},
 	})
 }
 

@@ -30,11 +30,11 @@ type Fault uint8
 
 // The kinds of faults.
 const (
-	Cut          Fault = 1 << iota // a link fails
-	RedundantCut                   // a link fails, but all nodes still reach each other indirectly
-	Isolate                        // all links of a node fail at once
-	Pause                          // a node is paused and resumes later; clocks keep running
-	Crash                          // a node loses its memory and restarts later
-	Handover                       // a leader steps down
-	LostAnswer                     // a candidate does not receive a node's promise
+	LinkFailure          Fault = 1 << iota // a link fails
+	RedundantLinkFailure                   // a link fails, but all nodes still reach each other indirectly
+	Isolate                                // all links of a node fail at once
+	Pause                                  // a node is paused and resumes later; clocks keep running
+	Crash                                  // a node loses its memory and restarts later
+	Handover                               // a leader steps down
+	LostAnswer                             // a candidate does not receive a node's promise
 )

@@ -31,17 +31,17 @@ func (m *model) restart(s *state, i, _ int) {
 
 // Links are named by their nodes in descending order.
 
-func (m *model) canCut(s *state, i, j int) bool  { return j < i && s.connected(i, j) }
-func (m *model) cut(s *state, i, j int)          { s.links &^= link(i, j) }
-func (m *model) canHeal(s *state, i, j int) bool { return j < i && !s.connected(i, j) }
-func (m *model) heal(s *state, i, j int)         { s.links |= link(i, j) }
+func (m *model) canFailLink(s *state, i, j int) bool { return j < i && s.connected(i, j) }
+func (m *model) failLink(s *state, i, j int)         { s.links &^= link(i, j) }
+func (m *model) canHeal(s *state, i, j int) bool     { return j < i && !s.connected(i, j) }
+func (m *model) heal(s *state, i, j int)             { s.links |= link(i, j) }
 
-func (m *model) canCutRedundant(s *state, i, j int) bool {
-	if !m.canCut(s, i, j) {
+func (m *model) canFailRedundantLink(s *state, i, j int) bool {
+	if !m.canFailLink(s, i, j) {
 		return false
 	}
 	t := *s
-	m.cut(&t, i, j)
+	m.failLink(&t, i, j)
 	return m.reachable(&t, i) == m.all()
 }
 

@@ -113,7 +113,7 @@ func (m *model) anyOrdered(s *state, a, b int) bool {
 // checkTogether checks Together when n opens a term. If only redundant links have failed, all nodes
 // must be members.
 func (m *model) checkTogether(s *state, n *node) {
-	if m.Faults == RedundantCut && n.members != m.all() {
+	if m.Faults == RedundantLinkFailure && n.members != m.all() {
 		s.broken = Together
 	}
 }

@@ -27,23 +27,23 @@ func removals() []smallest {
 		{Config{Nodes: 2, Writes: 1, Faults: Crash, MaxFaults: 1}, []removal{
 			{StartTrusting, OneLeader},
 		}},
-		{Config{Nodes: 2, Writes: 2, Faults: Cut, MaxFaults: 1}, []removal{
+		{Config{Nodes: 2, Writes: 2, Faults: LinkFailure, MaxFaults: 1}, []removal{
 			{FixedMembers, PartitionsCompete},
 		}},
-		{Config{Nodes: 2, Writes: 2, Faults: Cut | LostAnswer | Handover, MaxFaults: 3}, []removal{
+		{Config{Nodes: 2, Writes: 2, Faults: LinkFailure | LostAnswer | Handover, MaxFaults: 3}, []removal{
 			{AbandonedTerms, PartitionsCompete},
 		}},
 		{Config{Nodes: 2, Writes: 2, Faults: Crash, MaxFaults: 2}, []removal{
 			{TailLoses, TailsLose},
 			{ListPromised, TailsLose},
 		}},
-		{Config{Nodes: 3, Faults: RedundantCut}, []removal{
+		{Config{Nodes: 3, Faults: RedundantLinkFailure}, []removal{
 			{DetectPaths, Together},
 		}},
 		{Config{Nodes: 3, Faults: Isolate | Crash, MaxFaults: 2}, []removal{
 			{StoredPromises, OneLeader},
 		}},
-		{Config{Nodes: 3, Writes: 1, Faults: Cut, MaxFaults: 3, FastDiscovery: true}, []removal{
+		{Config{Nodes: 3, Writes: 1, Faults: LinkFailure, MaxFaults: 3, FastDiscovery: true}, []removal{
 			{RejectOldTerms, FreshReads},
 		}},
 		{Config{Nodes: 3, Writes: 2, Faults: Pause, MaxFaults: 2, FastDiscovery: true}, []removal{

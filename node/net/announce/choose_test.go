@@ -58,7 +58,7 @@ func TestChoose(t *testing.T) {
 	nodes := []*corev1.Node{node("n1", all), node("n2", all), node("n3", "198.51.100.7"), excluded, node("n5", all)}
 	tests := map[string]struct {
 		services []*corev1.Service
-		alive    string // members with a birth each, name/birth
+		alive    string // members as name/start time
 		pods     string // service/node
 		want     string // who could announce 192.0.2.50
 	}{

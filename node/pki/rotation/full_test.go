@@ -67,7 +67,7 @@ func (c *fullCluster) want(events string) {
 			case errors.Is(err, ErrRestart):
 				c.events = append(c.events, name)
 				c.restart(name)
-				c.wantWhole()
+				c.wantMutualTrust()
 			case err != nil:
 				c.t.Fatal(err)
 			}

@@ -27,14 +27,14 @@ func TestJoinerOfAMemberThatIsBehind(t *testing.T) {
 			for range 5 {
 				c.sync()
 				c.step("n1", "n2", "n3")
-				c.wantWhole()
+				c.wantMutualTrust()
 			}
 			if s := c.status("n1"); s.Stage != at || !slices.Equal(s.Waiting, []string{"n4"}) {
 				t.Fatalf("without n4: %+v", s)
 			}
 			c.begin("n4", "n3")
 			c.reach(StageDone)
-			c.wantWhole()
+			c.wantMutualTrust()
 			c.wantNewKeysAlone()
 		})
 	}
@@ -62,9 +62,9 @@ func TestJoinerIsAheadOfItsReplica(t *testing.T) {
 			if s := c.status("n1"); s.Stage != at.next().next() {
 				t.Fatalf("stage %s", s.Stage)
 			}
-			c.wantWhole()
+			c.wantMutualTrust()
 			c.reach(StageDone)
-			c.wantWhole()
+			c.wantMutualTrust()
 			c.wantNewKeysAlone()
 		})
 	}
@@ -90,9 +90,9 @@ func TestJoinerIsARotationAheadOfItsReplica(t *testing.T) {
 	if s := c.status("n1"); s.Stage != StageIssue {
 		t.Fatalf("stage %s", s.Stage)
 	}
-	c.wantWhole()
+	c.wantMutualTrust()
 	c.reach(StageDone)
-	c.wantWhole()
+	c.wantMutualTrust()
 	c.wantNewKeysAlone()
 }
 
@@ -111,7 +111,7 @@ func TestJoinerComesWhileTheLeaderLooks(t *testing.T) {
 	if s := c.status("n1"); s.Stage != StageTrust || !slices.Equal(s.Waiting, []string{"n3"}) {
 		t.Errorf("without n3: %+v", s)
 	}
-	c.wantWhole()
+	c.wantMutualTrust()
 }
 
 // The confirmation of a removed machine does not count for the next machine with its name.
@@ -132,9 +132,9 @@ func TestJoinerHasANameThatWasUsedBefore(t *testing.T) {
 	if s := c.status("n1"); s.Stage != StageIssue || !slices.Equal(s.Waiting, []string{"n3"}) {
 		t.Errorf("with n3 not started: %+v", s)
 	}
-	c.wantWhole()
+	c.wantMutualTrust()
 	c.begin("n3", "n1")
 	c.reach(StageDone)
-	c.wantWhole()
+	c.wantMutualTrust()
 	c.wantNewKeysAlone()
 }

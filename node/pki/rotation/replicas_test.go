@@ -179,14 +179,14 @@ func (c *replicas) status(name string) Status {
 	return s
 }
 
-// wantWhole checks that nobody who was let in is locked out.
-func (c *replicas) wantWhole() {
+// wantMutualTrust checks that no admitted member is locked out.
+func (c *replicas) wantMutualTrust() {
 	c.t.Helper()
 	ids := map[string]*pki.PeerIdentity{}
 	for name, m := range c.members {
 		ids[name] = m.id
 	}
-	wantWhole(c.t, ids)
+	wantMutualTrust(c.t, ids)
 }
 
 // wantNewKeysAlone checks that nobody accepts what was replaced.

@@ -121,14 +121,14 @@ func (c *cluster) status() Status {
 	return s
 }
 
-func (c *cluster) wantWhole() {
+func (c *cluster) wantMutualTrust() {
 	c.t.Helper()
-	wantWhole(c.t, c.ids)
+	wantMutualTrust(c.t, c.ids)
 }
 
-// wantWhole checks that all members trust each other, and that each opens what
+// wantMutualTrust checks that all members trust each other, and that each opens what
 // another encrypts.
-func wantWhole(t testing.TB, ids map[string]*pki.PeerIdentity) {
+func wantMutualTrust(t testing.TB, ids map[string]*pki.PeerIdentity) {
 	t.Helper()
 	for a, i := range ids {
 		_, pool, err := i.TLS()
@@ -189,7 +189,7 @@ func TestRotation(t *testing.T) {
 	// the others look; the cluster is whole all along.
 	for range 3 {
 		c.step("n1", "n2")
-		c.wantWhole()
+		c.wantMutualTrust()
 	}
 	if s := c.status(); s.Stage != StageTrust || !slices.Equal(s.Waiting, []string{"n3"}) {
 		t.Fatalf("without n3: %+v", s)
@@ -200,7 +200,7 @@ func TestRotation(t *testing.T) {
 	c.leader = "n3"
 	for range 4 {
 		c.step("n3", "n1", "n2")
-		c.wantWhole()
+		c.wantMutualTrust()
 	}
 	if s := c.status(); s.Stage != StageDone || len(s.Waiting) != 0 {
 		t.Fatalf("in the end: %+v", s)
@@ -235,7 +235,7 @@ func TestRestartDuringARotation(t *testing.T) {
 		for _, name := range c.members {
 			c.start(name, c.runners[name].cfg.Dir)
 			c.step(name)
-			c.wantWhole()
+			c.wantMutualTrust()
 		}
 	}
 	if s := c.status(); s.Stage != StageDone {
@@ -293,7 +293,7 @@ func TestFailedStageIsNotConfirmed(t *testing.T) {
 	if err := c.runners["n1"].step(t.Context()); err == nil || !strings.Contains(err.Error(), "other keys") {
 		t.Errorf("error %v", err)
 	}
-	c.wantWhole()
+	c.wantMutualTrust()
 }
 
 func TestTheRecordKeepsKeysSecret(t *testing.T) {

@@ -24,7 +24,7 @@ func TestNobodyIsLockedOut(t *testing.T) {
 			s := schedule{replicas: newReplicas(t, "n1", "n2", "n3"), rand: rand.New(rand.NewPCG(seed, 0))}
 			for range scheduleSteps {
 				s.happen()
-				s.wantWhole()
+				s.wantMutualTrust()
 			}
 			s.sync()
 			for _, name := range s.waiting() {
@@ -33,11 +33,11 @@ func TestNobodyIsLockedOut(t *testing.T) {
 			s.members[s.anyRunning()].leads = true
 			if s.status(s.anyRunning()).ID != "" {
 				s.reach(StageDone)
-				s.wantWhole()
+				s.wantMutualTrust()
 			}
 			s.rotate(s.anyRunning())
 			s.reach(StageDone)
-			s.wantWhole()
+			s.wantMutualTrust()
 			s.wantNewKeysAlone()
 		})
 	}

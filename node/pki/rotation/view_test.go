@@ -27,9 +27,9 @@ type dot struct {
 
 type change struct {
 	dot
-	stamp int
-	key   string
-	value []byte // nil: deleted
+	timestamp int
+	key       string
+	value     []byte // nil: deleted
 }
 
 func newView(origin string) *view {
@@ -60,20 +60,20 @@ func (v *view) apply(c change) {
 	v.has[c.dot] = true
 	v.changes = append(v.changes, c)
 	at, held := v.newest[c.key]
-	if !held || cmp.Or(cmp.Compare(c.stamp, v.changes[at].stamp), cmp.Compare(c.origin, v.changes[at].origin)) > 0 {
+	if !held || cmp.Or(cmp.Compare(c.timestamp, v.changes[at].timestamp), cmp.Compare(c.origin, v.changes[at].origin)) > 0 {
 		v.newest[c.key] = len(v.changes) - 1
 	}
 }
 
 func (v *view) put(key string, value []byte) {
-	stamp, seq := 0, 0
+	timestamp, seq := 0, 0
 	for _, c := range v.changes {
-		stamp = max(stamp, c.stamp)
+		timestamp = max(timestamp, c.timestamp)
 		if c.origin == v.origin {
 			seq = c.seq
 		}
 	}
-	v.apply(change{dot: dot{v.origin, seq + 1}, stamp: stamp + 1, key: key, value: value})
+	v.apply(change{dot: dot{v.origin, seq + 1}, timestamp: timestamp + 1, key: key, value: value})
 }
 
 // under returns what the keys from the first on and before the end hold.

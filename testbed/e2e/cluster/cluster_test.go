@@ -61,13 +61,13 @@ func all(ctx context.Context, t *testing.T, b *scenario.Bed) error {
 			})
 		}},
 		{"a stranger at the port", func() error { return b.Stranger(ctx, "n2", 6*time.Second, false) }},
-		{"a partition heals", func() error { return b.Split(ctx, []string{"n1", "n2"}, []string{"n3"}, 0) }},
+		{"a partition heals", func() error { return b.PartitionAndMerge(ctx, []string{"n1", "n2"}, []string{"n3"}, 0) }},
 		{"a dead node's pods run elsewhere", func() error { return b.DeadNode(ctx, 1) }},
 		{"no identity runs twice", func() error { return b.Once(ctx) }},
 		{"kills and crashes under writes lose nothing", func() error { return b.Chaos(ctx, 20*time.Second, 10, 7, false) }},
 		{"all crash but one", func() error { return b.Outage(ctx, []string{"", ""}) }},
 		{"most crash at once", func() error { return b.Majority(ctx, "n2", 2*time.Minute) }},
-		{"a disk is rolled back", func() error { return b.PutBack(ctx, "n3", 10) }},
+		{"a disk is rolled back", func() error { return b.RestoredDisk(ctx, "n3", 10) }},
 		{"offline boot", func() error { return b.Offline(ctx, "n2", true) }},
 		{"all keys are replaced under faults", func() error { return b.RotateAll(ctx, true) }},
 	} {
