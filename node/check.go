@@ -238,16 +238,10 @@ const (
 
 func checkDataDir(cfg Config) Finding {
 	f := Finding{Name: "data directory", Severity: OK}
-	dir := cfg.DataDir
-	for { // the nearest directory that exists
-		if info, err := os.Stat(dir); err == nil {
-			if !info.IsDir() {
-				f.Severity, f.Detail, f.Hint = Fail, dir+" is not a directory", "choose another --data-dir"
-				return f
-			}
-			break
-		}
-		dir = filepath.Dir(dir)
+	dir := nearestExisting(cfg.DataDir)
+	if info, err := os.Stat(dir); err == nil && !info.IsDir() {
+		f.Severity, f.Detail, f.Hint = Fail, dir+" is not a directory", "choose another --data-dir"
+		return f
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(dir, &fs); err != nil {
@@ -265,6 +259,17 @@ func checkDataDir(cfg Config) Finding {
 		f.Severity, f.Hint = Warn, "images and logs will soon fill it"
 	}
 	return f
+}
+
+// nearestExisting returns path if it exists, or else its nearest ancestor that does.
+func nearestExisting(path string) string {
+	for {
+		parent := filepath.Dir(path)
+		if _, err := os.Stat(path); err == nil || parent == path {
+			return path
+		}
+		path = parent
+	}
 }
 
 func checkMemberPort(cfg Config) Finding {

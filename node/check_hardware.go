@@ -72,11 +72,7 @@ func memoryFinding(bytes uint64) Finding {
 }
 
 func checkDiskSpeed(cfg Config) Finding {
-	dir := cfg.DataDir
-	for _, err := os.Stat(dir); err != nil && dir != filepath.Dir(dir); _, err = os.Stat(dir) {
-		dir = filepath.Dir(dir)
-	}
-	return diskSpeedFinding(syncTime(dir))
+	return diskSpeedFinding(syncTime(nearestExisting(cfg.DataDir)))
 }
 
 func diskSpeedFinding(took time.Duration, err error) Finding {
