@@ -58,6 +58,7 @@ without the dashes; the command line takes precedence.`,
 			ctx, cancel := context.WithCancel(cmd.Context())
 			var running sync.WaitGroup
 			running.Go(func() { paceGC(ctx) })
+			running.Go(func() { paceProcs(ctx) })
 			defer running.Wait()
 			defer cancel()
 			began := time.Now()
