@@ -1,17 +1,9 @@
 package api
 
 import (
-	"bytes"
-	"context"
-	"crypto/sha256"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"maps"
 	"net/http"
 	"strings"
 	"sync"
-	"time"
 
 	restful "github.com/emicklei/go-restful/v3"
 	apiextensions "k8s.io/apiextensions-apiserver/pkg/apiserver"
@@ -20,10 +12,8 @@ import (
 	"k8s.io/apiserver/pkg/server/mux"
 	"k8s.io/apiserver/pkg/server/routes"
 	openapiutil "k8s.io/apiserver/pkg/util/openapi"
-	"k8s.io/apiserver/pkg/util/responsewriter"
 	aggregation "k8s.io/kube-aggregator/pkg/apiserver/scheme"
 	"k8s.io/kube-openapi/pkg/common"
-	"k8s.io/kube-openapi/pkg/handler3"
 	"k8s.io/kubernetes/pkg/api/legacyscheme"
 	"k8s.io/utils/lru"
 )
@@ -43,29 +33,28 @@ type schemas struct {
 	container *restful.Container
 	v2        *common.Config
 	v3        *common.OpenAPIV3Config
-
-	index     []byte // the list of version 3 documents
-	indexTag  string
-	indexTime time.Time
+	index     *schemaIndex
 
 	building  sync.Mutex // one build at a time, because each needs tens of megabytes
 	documents *lru.Cache // *document by documentKey
 }
 
 // documentKey has the parts of a request that the response depends on.
-type documentKey struct{ path, hash, accept string }
+type documentKey struct{ path, accept string }
 
 func newSchemas() *schemas { return &schemas{documents: lru.New(maxDocuments)} }
 
-// install registers the documents of server, which must not serve its own.
-func (s *schemas) install(server *genericapiserver.GenericAPIServer, v2 *common.Config, v3 *common.OpenAPIV3Config) error {
-	s.container, s.v2, s.v3 = server.Handler.GoRestfulContainer, v2, v3
-	if err := s.buildIndex(); err != nil {
+// install registers the documents of server, which must not serve its own. args are the user's.
+func (s *schemas) install(server *genericapiserver.GenericAPIServer, config *genericapiserver.Config, args []string) error {
+	s.container, s.v2, s.v3 = server.Handler.GoRestfulContainer, config.OpenAPIConfig, config.OpenAPIV3Config
+	index, err := newSchemaIndex(s.container.RegisteredWebServices(), schemaSettings(args))
+	if err != nil {
 		return err
 	}
+	s.index = index
 	m := server.Handler.NonGoRestfulMux
 	m.Handle(schemaV2, http.HandlerFunc(serveEmptyV2))
-	m.Handle(schemaV3, http.HandlerFunc(s.serveIndex))
+	m.Handle(schemaV3, index)
 	m.HandlePrefix(schemaV3+"/", http.HandlerFunc(s.serveV3))
 	return nil
 }
@@ -75,40 +64,14 @@ func (s *schemas) install(server *genericapiserver.GenericAPIServer, v2 *common.
 // configuration that keeps a whole build alive, so later builds get a copy of it.
 func (s *schemas) forget() { s.v3.Definitions, s.v3.GetOperationIDAndTagsFromRoute = nil, nil }
 
-// buildIndex builds each version 3 document once, for its hash.
-func (s *schemas) buildIndex() error {
-	index := handler3.OpenAPIV3Discovery{Paths: map[string]handler3.OpenAPIV3DiscoveryGroupVersion{}}
-	for _, service := range s.container.RegisteredWebServices() {
-		req, err := http.NewRequestWithContext(context.Background(), http.MethodGet, schemaV3, nil)
-		if err != nil {
-			return fmt.Errorf("list API schemas: %w", err)
-		}
-		answer := responsewriter.NewInMemoryResponseWriter()
-		s.buildV3(service).ServeHTTP(answer, req)
-		var one handler3.OpenAPIV3Discovery
-		if err := json.Unmarshal(answer.Data(), &one); err != nil || answer.RespCode() != http.StatusOK {
-			return fmt.Errorf("list API schema of %s: %w", service.RootPath(), errors.Join(err, errors.New(answer.String())))
-		}
-		maps.Copy(index.Paths, one.Paths)
-	}
-	data, err := json.Marshal(index)
-	if err != nil {
-		return fmt.Errorf("list API schemas: %w", err)
-	}
-	s.index, s.indexTag, s.indexTime = data, fmt.Sprintf(`"%X"`, sha256.Sum256(data)), time.Now()
-	return nil
-}
-
-func (s *schemas) serveIndex(w http.ResponseWriter, r *http.Request) {
-	w.Header().Set("Etag", s.indexTag)
-	w.Header().Set("Content-Type", "application/json")
-	http.ServeContent(w, r, schemaV3, s.indexTime, bytes.NewReader(s.index))
-}
-
 func (s *schemas) serveV3(w http.ResponseWriter, r *http.Request) {
 	for _, service := range s.container.RegisteredWebServices() {
 		if strings.TrimPrefix(r.URL.Path, schemaV3) == service.RootPath() {
-			s.documentV3(service, r).ServeHTTP(w, r)
+			doc := s.documentV3(service, r)
+			if doc.status == http.StatusOK {
+				s.index.allowCaching(w, r)
+			}
+			doc.ServeHTTP(w, r)
 			return
 		}
 	}
@@ -116,7 +79,7 @@ func (s *schemas) serveV3(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *schemas) documentV3(service *restful.WebService, r *http.Request) *document {
-	key := documentKey{path: r.URL.Path, hash: r.URL.Query().Get("hash"), accept: r.Header.Get("Accept")}
+	key := documentKey{path: r.URL.Path, accept: r.Header.Get("Accept")}
 	if doc := s.recorded(key); doc != nil {
 		return doc
 	}
@@ -137,7 +100,7 @@ func (s *schemas) recorded(key documentKey) *document {
 	return doc
 }
 
-// remember keeps a response, unless it is an error or a redirect.
+// remember keeps a response, unless it is an error.
 func (s *schemas) remember(key documentKey, doc *document) {
 	if doc.status == http.StatusOK {
 		s.documents.Add(key, doc)

@@ -27,16 +27,16 @@ type fetched interface {
 	Data() []byte
 }
 
-// fetch sends handler a GET for the URL of r, with only the given headers.
+// fetch sends handler a GET for the path of r, with only the given headers.
 func fetch(handler http.Handler, r *http.Request, header http.Header) fetched {
 	r = r.Clone(r.Context())
-	r.Method, r.Header = http.MethodGet, header
+	r.Method, r.URL.RawQuery, r.Header = http.MethodGet, "", header
 	response := responsewriter.NewInMemoryResponseWriter()
 	handler.ServeHTTP(response, r)
 	return response
 }
 
-// record returns the response of handler to the URL and Accept header of r.
+// record returns the response of handler to the path and Accept header of r.
 func record(handler http.Handler, r *http.Request) *document {
 	response := fetch(handler, r, http.Header{"Accept": {r.Header.Get("Accept")}})
 	var body bytes.Buffer

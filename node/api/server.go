@@ -217,7 +217,7 @@ func (s *Server) build(ctx context.Context) (*aggregator.APIAggregator, *schemas
 	}); err != nil {
 		return nil, nil, err
 	}
-	if err := schemas.install(kube, generic.OpenAPIConfig, generic.OpenAPIV3Config); err != nil {
+	if err := schemas.install(kube, generic, s.cfg.Args); err != nil {
 		return nil, nil, err
 	}
 	server.GenericAPIServer.ShutdownTimeout = stopWithin
