@@ -34,12 +34,12 @@ const (
 
 const (
 	gcSampleEvery = time.Second
-	gcQuietAfter  = 10       // samples without much work before the activity goes down
-	gcBusyCycles  = 2        // collections in one sample that make the daemon busy
-	gcActiveBytes = 32 << 20 // allocated in gcQuietAfter samples: more than an idle daemon does
-	gcBurstBytes  = 8 << 20  // allocated within one sample: the same
-	gcStartBytes  = 1 << 30  // allocated until all components and the first pods run
-	gcStartHeap   = 40 << 20 // a smaller heap would only need more collections
+	gcQuietAfter  = 10        // samples without much work before the activity goes down
+	gcBusyCycles  = 2         // collections in one sample that make the daemon busy
+	gcActiveBytes = 32 << 20  // allocated in gcQuietAfter samples: more than an idle daemon does
+	gcBurstBytes  = 8 << 20   // allocated within one sample: the same
+	gcStartBytes  = 500 << 20 // allocated until all components run
+	gcStartHeap   = 40 << 20  // a smaller heap would only need more collections
 )
 
 // gcPacer derives the activity from samples of the runtime's counters.
