@@ -27,6 +27,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	runtimeschema "k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/kubernetes"
@@ -304,6 +305,21 @@ func checkCustomResource(t *testing.T, p *plane) {
 	await(t, "document of Boat", func(ctx context.Context) bool {
 		data, err := p.client.Discovery().RESTClient().Get().RequestURI("/openapi/v3").DoRaw(ctx)
 		return err == nil && strings.Contains(string(data), "apis/example.org/v1")
+	})
+	awaitInV2(t, p, "org.example.v1.Boat")
+	// The document is recorded by now, and a changed schema must replace it.
+	patch := `[{"op":"add","path":"/spec/versions/0/schema/openAPIV3Schema/description","value":"it floats"}]`
+	_, err = kinds.ApiextensionsV1().CustomResourceDefinitions().Patch(t.Context(), "boats.example.org", types.JSONPatchType, []byte(patch), metav1.PatchOptions{})
+	check(t, err)
+	awaitInV2(t, p, "it floats")
+}
+
+// awaitInV2 waits until the OpenAPI version 2 document contains text.
+func awaitInV2(t *testing.T, p *plane, text string) {
+	t.Helper()
+	await(t, text+" in version 2", func(ctx context.Context) bool {
+		data, err := p.client.Discovery().RESTClient().Get().RequestURI("/openapi/v2").SetHeader("Accept", "application/json").DoRaw(ctx)
+		return err == nil && strings.Contains(string(data), text)
 	})
 }
 
