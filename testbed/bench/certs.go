@@ -21,9 +21,8 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 )
 
-// keyring issues the rival's certificates, all into one directory. What an
-// installer would have made long before is made before the rival's clock
-// matters: with keys of a quick kind.
+// keyring issues upstream's certificates into one directory. An installer would create them before
+// the start, so they use a key type that is fast to generate.
 type keyring struct {
 	dir    string
 	serial int64
@@ -56,8 +55,8 @@ func newKeyring(dir string) (*keyring, error) {
 	return k, k.write("ca", raw, key)
 }
 
-// openKeyring copies the authority and the service account key that several machines share,
-// and issues from there into dir.
+// openKeyring copies the CA and the service account key that several machines share. It issues
+// certificates into dir.
 func openKeyring(shared, dir string) (*keyring, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err

@@ -10,8 +10,8 @@ import (
 	"github.com/mootkube/moot/testbed"
 )
 
-// rivalBinaries are what the rival is made of, besides our network plugin.
-func rivalBinaries() []string {
+// upstreamBinaries lists upstream's binaries and Moot's network plugin, which both sides use.
+func upstreamBinaries() []string {
 	return []string{
 		"etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubelet", "kube-proxy",
 		"containerd", shimName, "moot-shim",
@@ -58,7 +58,7 @@ func prepare(s settings) ([]*side, error) {
 		if err != nil {
 			return nil, err
 		}
-		ours.profiled = true
+		ours.profiled, ours.nodes = true, s.nodes
 		sides = append(sides, ours)
 	}
 	if !s.measures(sideUpstream) {
@@ -71,7 +71,7 @@ func prepare(s settings) ([]*side, error) {
 		return nil, err
 	}
 	binaries := map[string]string{"moot": moot, benchName: self} // moot imports images
-	for _, name := range rivalBinaries() {
+	for _, name := range upstreamBinaries() {
 		binaries[name] = filepath.Join(s.tools, name)
 	}
 	theirs, err := newSide(s, sideUpstream, []string{benchName, roleUpstream}, binaries, []string{pauseFile, web})

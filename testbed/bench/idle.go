@@ -13,12 +13,12 @@ import (
 
 const shimName = "containerd-shim-runc-v2"
 
-// idleUse is what an idle node uses: its daemon, or all daemons of the rival,
-// and its shims.
+// idleUse is the resource use of an idle node: of its daemons and its shims.
 type idleUse struct {
-	DaemonAnon int64 // bytes
-	AfterGC    int64 // after a forced collection; 0 when not tried
-	ShimAnon   int64 // of one, the median
+	DaemonAnon int64   // bytes
+	Followers  []int64 // the same for each other node
+	AfterGC    int64   // after a forced collection; 0 when not tried
+	ShimAnon   int64   // of one, the median
 	Shims      int
 	DaemonCPU  float64            // share of one core
 	NodeCPU    float64            // with shims and what they and the kubelet ran
@@ -28,8 +28,8 @@ type idleUse struct {
 	Settled    time.Duration // how long it took to become quiet
 }
 
-// settle waits until two stretches of ten seconds in a row cost about the same
-// and the second wrote nothing, for a minute at least and three at most.
+// settle waits until two consecutive periods of ten seconds use about the same CPU time, and the
+// second has no writes. It waits for one to three minutes.
 func (s *side) settle(ctx context.Context) (time.Duration, error) {
 	const stretch = 10 * time.Second
 	begin := time.Now()
@@ -56,7 +56,7 @@ func (s *side) settle(ctx context.Context) (time.Duration, error) {
 	}
 }
 
-// written is what the node's processes that run now have sent to the disk.
+// written returns the bytes that the node's running processes have written to disk.
 func (s *side) written() (int64, error) {
 	processes, err := nodeProcesses(s.initPID)
 	sum := int64(0)
@@ -66,7 +66,7 @@ func (s *side) written() (int64, error) {
 	return sum, err
 }
 
-// idle looks at a node that nobody asks anything for the given time.
+// idle measures a node without clients for the given time.
 func (s *side) idle(ctx context.Context, d time.Duration, profiles string) (idleUse, error) {
 	var use idleUse
 	var err error
@@ -96,6 +96,9 @@ func (s *side) idle(ctx context.Context, d time.Duration, profiles string) (idle
 	}
 	use.NodeCPU = float64(cpu1-cpu0) / float64(passed)
 	use.sum(before, after, passed)
+	if use.Followers, err = s.followerAnon(ctx); err != nil {
+		return use, err
+	}
 	if !s.profiled {
 		return use, nil
 	}
@@ -107,16 +110,37 @@ func (s *side) idle(ctx context.Context, d time.Duration, profiles string) (idle
 	if err := s.profile(ctx, profiles, "idle-heap", "/debug/pprof/heap?gc=1"); err != nil {
 		return use, err
 	}
-	collected, err := nodeProcesses(s.initPID)
+	use.AfterGC, err = daemonAnon(s.initPID)
+	return use, err
+}
+
+// followerAnon returns the anonymous memory of the daemons on all nodes but the first.
+func (s *side) followerAnon(ctx context.Context) ([]int64, error) {
+	status, err := s.cluster.Status(ctx)
 	if err != nil {
-		return use, err
+		return nil, err
 	}
-	for _, u := range collected {
+	var out []int64
+	for _, n := range status.Nodes[1:] {
+		anon, err := daemonAnon(n.InitPID)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, anon)
+	}
+	return out, nil
+}
+
+// daemonAnon returns the anonymous memory of a node's processes, without its shims.
+func daemonAnon(initPID int) (int64, error) {
+	processes, err := nodeProcesses(initPID)
+	sum := int64(0)
+	for _, u := range processes {
 		if u.Name != shimName {
-			use.AfterGC += u.Anon
+			sum += u.Anon
 		}
 	}
-	return use, nil
+	return sum, err
 }
 
 // sum adds up the processes that lived through the whole time.
@@ -133,7 +157,7 @@ func (use *idleUse) sum(before, after map[int]usage, passed time.Duration) {
 			shims = append(shims, u.Anon)
 			continue
 		}
-		if u.Name == benchName { // what starts the rival's processes
+		if u.Name == benchName { // what starts upstream's processes
 			continue
 		}
 		share := float64(u.CPU-was.CPU) / float64(passed)
@@ -148,7 +172,7 @@ func (use *idleUse) sum(before, after map[int]usage, passed time.Duration) {
 	}
 }
 
-// profile asks moot's status socket and keeps the answer when dir is given.
+// profile takes a profile on Moot's control socket, and saves it if dir is set.
 func (s *side) profile(ctx context.Context, dir, name, path string) error {
 	socket := fmt.Sprintf("/proc/%d/root/run/moot/moot.sock", s.initPID)
 	client := &http.Client{Transport: &http.Transport{

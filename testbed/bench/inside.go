@@ -15,13 +15,14 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// question is what the outer program asks of the one on the node.
+// question is a request from the main process to the copy of it that runs on the node.
 type question struct {
 	Kind    string    `json:"kind"`    // start, pods or load
 	Node    string    `json:"node"`    // its name
 	Since   time.Time `json:"since"`   // start: heartbeats from before do not count
 	Count   int       `json:"count"`   // pods one at a time; or to leave running
 	Batch   int       `json:"batch"`   // pods at once
+	Batches int       `json:"batches"` // how often
 	Objects int       `json:"objects"` // ConfigMaps
 	Size    int       `json:"size"`    // bytes in each
 }
@@ -65,8 +66,7 @@ func runInside(ctx context.Context, args []string) error {
 	return json.NewEncoder(os.Stdout).Encode(answer)
 }
 
-// connect waits for the administrator's kubeconfig and makes a client that
-// does not hold itself back.
+// connect waits for the administrator's kubeconfig and returns a client without a rate limit.
 func connect(ctx context.Context) (kubernetes.Interface, error) {
 	path := os.Getenv("KUBECONFIG")
 	var client kubernetes.Interface
@@ -106,8 +106,8 @@ func watchStart(ctx context.Context, client kubernetes.Interface, q question) (s
 	return t, nil
 }
 
-// nodeReady tells whether node has said that it is ready, at or after since:
-// the API keeps whole seconds.
+// nodeReady reports whether node has a Ready heartbeat at or after since. The API stores whole
+// seconds.
 func nodeReady(node *corev1.Node, since time.Time) bool {
 	for _, c := range node.Status.Conditions {
 		if c.Type == corev1.NodeReady {
@@ -117,7 +117,7 @@ func nodeReady(node *corev1.Node, since time.Time) bool {
 	return false
 }
 
-// poll calls done until it says so or ctx ends.
+// poll calls done until it returns true or ctx ends.
 func poll(ctx context.Context, every time.Duration, done func(context.Context) bool) error {
 	ticker := time.NewTicker(every)
 	defer ticker.Stop()

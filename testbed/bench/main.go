@@ -1,21 +1,15 @@
-// Command bench measures one node of moot and, in the same run and taking
-// turns, one node of upstream Kubernetes made of separate processes on a real
-// etcd, and prints what each took as Markdown.
+// Command bench measures a Moot node beside a node of upstream Kubernetes with etcd, and prints
+// the results as Markdown. It needs root.
 //
-// Both live in the same kind of namespaces, made by package testbed; the
-// rival's processes are started by this program under another name. A round is
-// one side's whole life: an empty start, pods one at a time and in a batch, a
-// restart of the daemon after SIGKILL, a reboot. Rounds of the two sides
-// alternate and the tables give medians over them. In the last round each side
-// is also left idle with pods and objects.
+// Both sides run in the testbed's namespaces. A round consists of a start with an empty data
+// directory, single pods, batches of pods, a restart after SIGKILL and a reboot. The sides
+// alternate, and the tables show medians. The last round also measures the idle node with pods and
+// objects.
 //
-// What clients see is measured by this program on the node itself, over its
-// API with a watch. What processes use is read from outside, from /proc and
-// the node's cgroups.
+// A copy of this program on the node measures latencies with a watch. Resource use is read from
+// outside, from /proc and the node's cgroups.
 //
 //	bench -moot bin -tools DIR [-sides moot,upstream] [-rounds 3] [-pods 10] [-idle 60s]
-//
-// It starts no goroutine that outlives a measurement, and needs root.
 package main
 
 import (
@@ -46,11 +40,13 @@ const (
 type settings struct {
 	dir      string // where the clusters live
 	moot     string // directory of moot
-	tools    string // directory of testbed-web and of the rival's binaries
+	tools    string // directory of testbed-web and of upstream's binaries
 	sides    string
 	rounds   int
+	nodes    int
 	pods     int
 	batch    int
+	batches  int
 	objects  int
 	size     int
 	heavyUse bool
@@ -108,11 +104,13 @@ func parse(args []string) (settings, error) {
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.StringVar(&s.dir, "dir", "", "directory for the clusters (default a temporary one)")
 	flags.StringVar(&s.moot, "moot", "bin", "directory with moot")
-	flags.StringVar(&s.tools, "tools", "bin", "directory with testbed-web, and with the rival's binaries; see docs/bench")
+	flags.StringVar(&s.tools, "tools", "bin", "directory with testbed-web, and with upstream's binaries; see docs/bench")
 	flags.StringVar(&s.sides, "sides", "moot,upstream", "what to measure")
 	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each side")
+	flags.IntVar(&s.nodes, "nodes", 1, "nodes of Moot's cluster; the first is measured, and is the leader with -skip restart,reboot")
 	flags.IntVar(&s.pods, "pods", 10, "pods started one at a time in a round")
 	flags.IntVar(&s.batch, "batch", 10, "pods started at once, and running while idle")
+	flags.IntVar(&s.batches, "batches", 1, "batches in a round")
 	flags.IntVar(&s.objects, "objects", 1000, "ConfigMaps while idle")
 	flags.IntVar(&s.size, "size", 1024, "bytes in each of these ConfigMaps")
 	flags.BoolVar(&s.heavyUse, "heavy-use", false, "after the idle time, use the API heavily and measure the idle node again")
@@ -135,8 +133,8 @@ func parse(args []string) (settings, error) {
 	if err := flags.Parse(args); err != nil {
 		return s, err
 	}
-	if s.rounds < 1 || s.pods < 1 || s.batch < 1 || s.shares < 1 {
-		return s, errors.New("-rounds, -pods, -batch and -shares must be positive")
+	if s.rounds < 1 || s.nodes < 1 || s.pods < 1 || s.batch < 1 || s.shares < 1 {
+		return s, errors.New("-rounds, -nodes, -pods, -batch and -shares must be positive")
 	}
 	for _, dir := range []*string{&s.moot, &s.tools, &s.dir, &s.profiles} {
 		if *dir == "" {
@@ -157,7 +155,7 @@ func (s settings) measures(side string) bool {
 	return slices.Contains(strings.Split(s.sides, ","), side)
 }
 
-// ask runs this program on a node and decodes what it answers into answer.
+// ask runs this program on the node and decodes its output into answer.
 func ask(ctx context.Context, c *testbed.Cluster, question, answer any) error {
 	raw, err := json.Marshal(question)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// members are the control planes of one cluster, the same in the same order on each.
+// members lists the control plane nodes of a cluster, in the same order on every node.
 type members []member
 
 type member struct{ name, ip string }
@@ -24,12 +24,12 @@ func (m *members) set(text string) error {
 	return nil
 }
 
-// index is the number of a member, 0 where there are none.
+// index returns a member's number, or 0 if there are no members.
 func (m members) index(name string) int {
 	return max(0, slices.IndexFunc(m, func(o member) bool { return o.name == name }))
 }
 
-// etcd names them as etcd's members want to know each other.
+// etcd formats the members for etcd's --initial-cluster.
 func (m members) etcd() string {
 	peers := make([]string, len(m))
 	for i, o := range m {

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -30,13 +32,17 @@ type podTimes struct {
 
 // podRuns answers pods.
 type podRuns struct {
-	Single    []podTimes      `json:"single"`
-	SingleCPU []time.Duration `json:"singleCPU"` // of the whole node but this program
-	Batch     time.Duration   `json:"batch"`     // until the last was running
-	BatchCPU  time.Duration   `json:"batchCPU"`
+	Single  []podRun `json:"single"`
+	Batches []podRun `json:"batches"`
 }
 
-// startPods starts pods one at a time and then some at once. The first pods
+// podRun is one start of one or more pods.
+type podRun struct {
+	Slowest podTimes      `json:"slowest"`
+	CPU     time.Duration `json:"cpu"` // of the whole node, without this program
+}
+
+// startPods starts pods one at a time and then in batches. The first pods
 // after a start of the node find nothing in any cache and are not counted.
 func startPods(ctx context.Context, client kubernetes.Interface, q question) (podRuns, error) {
 	var out podRuns
@@ -45,43 +51,40 @@ func startPods(ctx context.Context, client kubernetes.Interface, q question) (po
 	}
 	const uncounted = 2
 	for i := range uncounted + q.Count {
-		before, err := nodeCPU()
-		if err != nil {
-			return out, err
-		}
-		times, err := startBatch(ctx, client, fmt.Sprintf("one-%d", i), 1)
-		if err != nil {
-			return out, err
-		}
-		after, err := nodeCPU()
+		run, err := measureStart(ctx, client, fmt.Sprintf("one-%d", i), 1)
 		if err != nil {
 			return out, err
 		}
 		if i >= uncounted {
-			out.Single = append(out.Single, times[0])
-			out.SingleCPU = append(out.SingleCPU, after-before)
+			out.Single = append(out.Single, run)
 		}
-		if err := removePods(ctx, client); err != nil {
+	}
+	for i := range q.Batches {
+		run, err := measureStart(ctx, client, fmt.Sprintf("batch-%d", i), q.Batch)
+		if err != nil {
 			return out, err
 		}
+		out.Batches = append(out.Batches, run)
 	}
+	return out, nil
+}
+
+// measureStart starts n pods at once and removes them again.
+func measureStart(ctx context.Context, client kubernetes.Interface, prefix string, n int) (podRun, error) {
 	before, err := nodeCPU()
 	if err != nil {
-		return out, err
+		return podRun{}, err
 	}
-	times, err := startBatch(ctx, client, "batch", q.Batch)
+	times, err := startBatch(ctx, client, prefix, n)
 	if err != nil {
-		return out, err
+		return podRun{}, err
 	}
 	after, err := nodeCPU()
 	if err != nil {
-		return out, err
+		return podRun{}, err
 	}
-	for _, t := range times {
-		out.Batch = max(out.Batch, t.Running)
-	}
-	out.BatchCPU = after - before
-	return out, removePods(ctx, client)
+	slowest := slices.MaxFunc(times, func(a, b podTimes) int { return cmp.Compare(a.Running, b.Running) })
+	return podRun{Slowest: slowest, CPU: after - before}, removePods(ctx, client)
 }
 
 func makeNamespace(ctx context.Context, client kubernetes.Interface) error {
@@ -170,7 +173,7 @@ func follow(ctx context.Context, w watch.Interface, prefix string, n int, begin 
 	return out, nil
 }
 
-// note records how far a pod is and tells whether it just began to run.
+// note records a pod's progress and reports whether the pod has just started running.
 func (t *podTimes) note(p *corev1.Pod, after time.Duration) bool {
 	if t.Bound == 0 && p.Spec.NodeName != "" {
 		t.Bound = after

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// report prints the tables: a column a side and, with two, their ratio.
+// report prints the tables, with a column for each side and one for their ratio.
 func report(w io.Writer, sides []*side) error {
 	t := &table{w: w, sides: sides}
 	t.head("Start of the daemon, medians over rounds")
@@ -34,13 +34,13 @@ func report(w io.Writer, sides []*side) error {
 
 func (t *table) podRows() {
 	running := func(s *side) []time.Duration {
-		return column(s.results.pods, func(p podTimes) time.Duration { return p.Running })
+		return column(s.results.pods, func(r podRun) time.Duration { return r.Slowest.Running })
 	}
 	t.seconds("apply to bound, p50", func(s *side) []time.Duration {
-		return column(s.results.pods, func(p podTimes) time.Duration { return p.Bound })
+		return column(s.results.pods, func(r podRun) time.Duration { return r.Slowest.Bound })
 	})
 	t.seconds("apply to sandbox and network, p50", func(s *side) []time.Duration {
-		return column(s.results.pods, func(p podTimes) time.Duration { return p.Sandbox })
+		return column(s.results.pods, func(r podRun) time.Duration { return r.Slowest.Sandbox })
 	})
 	t.seconds("apply to Running, p50", running)
 	t.row("apply to Running, slowest", "s", func(s *side) (float64, bool) {
@@ -51,9 +51,12 @@ func (t *table) podRows() {
 		return slices.Max(runs).Seconds(), true
 	})
 	t.row("runs", "", func(s *side) (float64, bool) { return float64(len(s.results.pods)), true })
-	t.seconds("CPU of the node for one pod, median", func(s *side) []time.Duration { return s.results.podCPU })
-	t.seconds("batch: apply to the last Running", func(s *side) []time.Duration { return s.results.batch })
-	t.seconds("CPU of the node for the batch", func(s *side) []time.Duration { return s.results.batchPU })
+	cpu := func(r podRun) time.Duration { return r.CPU }
+	t.seconds("CPU of the node for one pod, median", func(s *side) []time.Duration { return column(s.results.pods, cpu) })
+	t.seconds("batch: apply to the last Running", func(s *side) []time.Duration {
+		return column(s.results.batches, func(r podRun) time.Duration { return r.Slowest.Running })
+	})
+	t.seconds("CPU of the node for the batch", func(s *side) []time.Duration { return column(s.results.batches, cpu) })
 }
 
 func (t *table) idleRows() {
@@ -67,7 +70,13 @@ func (t *table) idleRows() {
 	}
 	const mb = 1e6
 	number("daemons, anonymous memory", "MB", func(u *idleUse) float64 { return float64(u.DaemonAnon) / mb })
-	t.row("the same after a forced collection", "MB", func(s *side) (float64, bool) {
+	t.row("the same on a follower", "MB", func(s *side) (float64, bool) {
+		if s.results.idle == nil || len(s.results.idle.Followers) == 0 {
+			return 0, false
+		}
+		return float64(median(s.results.idle.Followers)) / mb, true
+	})
+	t.row("the first node after a forced collection", "MB", func(s *side) (float64, bool) {
 		if s.results.idle == nil || s.results.idle.AfterGC == 0 {
 			return 0, false
 		}

@@ -20,10 +20,11 @@ const (
 	sideUpstream = "upstream"
 )
 
-// side is one of the two that are compared.
+// side is one of the compared systems.
 type side struct {
 	name     string
 	profiled bool // answers on moot's status socket
+	nodes    int
 	cfg      testbed.Config
 	images   []string // files to import
 	cluster  *testbed.Cluster
@@ -37,10 +38,8 @@ type side struct {
 // results are all rounds of a side.
 type results struct {
 	starts  map[string][]startResult
-	pods    []podTimes
-	podCPU  []time.Duration
-	batch   []time.Duration
-	batchPU []time.Duration
+	pods    []podRun
+	batches []podRun
 	idle    *idleUse
 	rested  *idleUse // idle again after heavy use
 }
@@ -66,7 +65,7 @@ func newSide(s settings, name string, daemon []string, binaries map[string]strin
 		return nil, err
 	}
 	return &side{
-		name: name, cfg: cfg, images: images, cluster: cluster, shares: s.shares, cgroup: s.cgroup,
+		name: name, nodes: 1, cfg: cfg, images: images, cluster: cluster, shares: s.shares, cgroup: s.cgroup,
 		results: results{starts: map[string][]startResult{}},
 	}, nil
 }
@@ -92,7 +91,7 @@ func place(from, to string) error {
 	return errors.Join(err, out.Close())
 }
 
-// cpu is what the node has used so far, without what was run with exec.
+// cpu returns the node's CPU time so far, without commands run with testbed exec.
 func (s *side) cpu() (time.Duration, error) {
 	group := filepath.Join("moot-testbed-"+s.id, node)
 	all, err := cgroupCPU(group)
@@ -160,10 +159,10 @@ const (
 	startReboot  = "reboot"
 )
 
-// round is one life of the side.
+// round creates the side's cluster, measures it and removes it.
 func (s *side) round(ctx context.Context, set settings, last bool) (err error) {
 	defer func() { err = errors.Join(err, s.cluster.Down(context.WithoutCancel(ctx))) }()
-	if err := s.timed(ctx, startEmpty, func(ctx context.Context) error { return s.cluster.Up(ctx, 1) }); err != nil {
+	if err := s.timed(ctx, startEmpty, func(ctx context.Context) error { return s.cluster.Up(ctx, s.nodes) }); err != nil {
 		return err
 	}
 	for _, image := range s.images {
@@ -207,17 +206,16 @@ func (s *side) round(ctx context.Context, set settings, last bool) (err error) {
 
 func (s *side) pods(ctx context.Context, set settings) error {
 	var runs podRuns
-	if err := ask(ctx, s.cluster, question{Kind: "pods", Count: set.pods, Batch: set.batch}, &runs); err != nil {
+	if err := ask(ctx, s.cluster, question{Kind: "pods", Count: set.pods, Batch: set.batch, Batches: set.batches}, &runs); err != nil {
 		return err
 	}
 	r := &s.results
-	r.pods, r.podCPU = append(r.pods, runs.Single...), append(r.podCPU, runs.SingleCPU...)
-	r.batch, r.batchPU = append(r.batch, runs.Batch), append(r.batchPU, runs.BatchCPU)
+	r.pods, r.batches = append(r.pods, runs.Single...), append(r.batches, runs.Batches...)
 	return nil
 }
 
-// again ends the daemon and starts it anew. More than a second lies between,
-// so that no heartbeat of before can pass for one of after.
+// again stops the daemon and restarts it. It pauses for over a second, so that an old heartbeat
+// cannot look like a new one.
 func (s *side) again(ctx context.Context, kind string, end func(context.Context, ...string) error) error {
 	if err := end(ctx, node); err != nil {
 		return err

@@ -22,27 +22,25 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-// rival is upstream Kubernetes on one node: etcd, containerd and the five
-// programs of Kubernetes, each a process, with upstream's defaults but for
-// what one node in a namespace needs. It has no DNS and no provisioner.
+// upstreamNode is upstream Kubernetes on one node: etcd, containerd and the five Kubernetes
+// processes. They have default settings, except where the testbed needs others. There is no DNS
+// and no volume provisioner.
 //
-// With members it is one control plane of several that are equal: etcd has a member on each,
-// and API server, controllers and the rest of a machine keep to the members beside them, as
-// kubeadm's stacked topology has it. Then a program that ends is started again, and the word
-// to the service manager comes first, since one member alone never gets ready.
-type rival struct {
+// With members, it is one of several control plane nodes in kubeadm's stacked topology. A process
+// that exits is then restarted. Readiness is reported at once, because a single member never
+// becomes ready.
+type upstreamNode struct {
 	dir, name, ip string
 	bin           string
 	members       members
 	keys          string // directory with what the members share, which the first of them fills
 }
 
-// runUpstream is the rival's stand-in for a service manager. It never returns
-// while the node lives: its processes are told by the kernel to die with the
-// thread that started them, so that a SIGKILL of this one ends all.
+// runUpstream acts as upstream's service manager, and returns only on an error. The kernel kills
+// its children when their parent thread dies, so a SIGKILL of this process stops them all.
 func runUpstream(args []string) error {
 	runtime.LockOSThread()
-	var r rival
+	var r upstreamNode
 	flags := flag.NewFlagSet(roleUpstream, flag.ContinueOnError)
 	flags.StringVar(&r.dir, "data-dir", "", "directory that survives")
 	flags.StringVar(&r.name, "node-name", "", "name of the node")
@@ -90,7 +88,7 @@ func runUpstream(args []string) error {
 }
 
 // startMember starts all programs, each from a thread that lives as long as this process.
-func (r rival) startMember() error {
+func (r upstreamNode) startMember() error {
 	if err := r.routePods(); err != nil {
 		return err
 	}
@@ -109,11 +107,11 @@ func (r rival) startMember() error {
 	return notifyReady()
 }
 
-// again is how long a service manager waits before it starts a program anew.
+// again is the delay before a process is restarted.
 const again = time.Second
 
-// routePods leads to the pods of the other members: all are neighbours.
-func (r rival) routePods() error {
+// routePods adds routes to the pods of the other members, which are on the same link.
+func (r upstreamNode) routePods() error {
 	for i, m := range r.members {
 		if m.name == r.name {
 			continue
@@ -136,7 +134,7 @@ func notifyReady() error {
 }
 
 // start runs a program from the calling thread.
-func (r rival) start(argv []string) error {
+func (r upstreamNode) start(argv []string) error {
 	cmd := r.command(argv)
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", argv[0], err)
@@ -149,7 +147,7 @@ func (r rival) start(argv []string) error {
 	return nil
 }
 
-func (r rival) command(argv []string) *exec.Cmd {
+func (r upstreamNode) command(argv []string) *exec.Cmd {
 	cmd := exec.Command(filepath.Join(r.bin, argv[0]), argv[1:]...)
 	cmd.Env = []string{"PATH=" + r.bin + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root"}
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
@@ -157,7 +155,7 @@ func (r rival) command(argv []string) *exec.Cmd {
 	return cmd
 }
 
-func (r rival) awaitAPI() (kubernetes.Interface, error) {
+func (r upstreamNode) awaitAPI() (kubernetes.Interface, error) {
 	config, err := clientcmd.BuildConfigFromFlags("", r.admin())
 	if err != nil {
 		return nil, err
@@ -175,18 +173,18 @@ func (r rival) awaitAPI() (kubernetes.Interface, error) {
 	return client, err
 }
 
-func (r rival) awaitNode(client kubernetes.Interface) error {
+func (r upstreamNode) awaitNode(client kubernetes.Interface) error {
 	return poll(context.Background(), 50*time.Millisecond, func(ctx context.Context) bool {
 		node, err := client.CoreV1().Nodes().Get(ctx, r.name, metav1.GetOptions{})
 		return err == nil && nodeReady(node, time.Time{})
 	})
 }
 
-func (r rival) admin() string          { return filepath.Join(r.dir, "kubeconfig") }
-func (r rival) pki(name string) string { return filepath.Join(r.dir, "pki", name) }
+func (r upstreamNode) admin() string          { return filepath.Join(r.dir, "kubeconfig") }
+func (r upstreamNode) pki(name string) string { return filepath.Join(r.dir, "pki", name) }
 
 // configure writes keys and files, once.
-func (r rival) configure() error {
+func (r upstreamNode) configure() error {
 	if _, err := os.Stat(r.admin()); err == nil {
 		return nil
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -221,9 +219,8 @@ func (r rival) configure() error {
 	return nil
 }
 
-// keyring has an authority and a key for service accounts: the machine's own, or that of all
-// members.
-func (r rival) keyring() (*keyring, error) {
+// keyring returns the CA and the service account key: the machine's own, or the shared ones.
+func (r upstreamNode) keyring() (*keyring, error) {
 	create := func(dir string) (*keyring, error) {
 		k, err := newKeyring(dir)
 		if err != nil {
@@ -242,7 +239,7 @@ func (r rival) keyring() (*keyring, error) {
 	return openKeyring(r.keys, r.pki(""))
 }
 
-func (r rival) writeFiles() error {
+func (r upstreamNode) writeFiles() error {
 	files := map[string]string{
 		r.pki("containerd.toml"): containerdConfig,
 		r.pki("kubelet.yaml"):    strings.NewReplacer("PKI", r.pki("")).Replace(kubeletConfig),

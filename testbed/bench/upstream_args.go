@@ -53,10 +53,10 @@ const networkConfig = `{"cniVersion": "1.1.0", "name": "bench", "plugins": [{
   "dataDir": "/run/moot/cni", "capabilities": {"portMappings": true}}]}
 `
 
-// podRange is that of the pods on the node of a number.
+// podRange returns the pod range of the node with the given number.
 func podRange(i int) string { return fmt.Sprintf("10.42.%d.0/24", i) }
 
-func (r rival) etcd() []string {
+func (r upstreamNode) etcd() []string {
 	peer, cluster := "http://127.0.0.1:2380", r.name+"=http://127.0.0.1:2380"
 	if len(r.members) > 0 {
 		peer, cluster = "http://"+r.ip+":2380", r.members.etcd()
@@ -68,11 +68,11 @@ func (r rival) etcd() []string {
 	}
 }
 
-func (r rival) containerd() []string {
+func (r upstreamNode) containerd() []string {
 	return []string{"containerd", "--config=" + r.pki("containerd.toml"), "--log-level=error"}
 }
 
-func (r rival) apiserver() []string {
+func (r upstreamNode) apiserver() []string {
 	return []string{
 		"kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--advertise-address=" + r.ip,
 		"--allow-privileged=true", "--authorization-mode=Node,RBAC", "--enable-admission-plugins=NodeRestriction",
@@ -87,11 +87,11 @@ func (r rival) apiserver() []string {
 	}
 }
 
-// elects says whether controllers and scheduler have others to agree with. Alone, waiting
-// for a lease of an earlier life would count against the rival.
-func (r rival) elects() string { return fmt.Sprintf("--leader-elect=%t", len(r.members) > 0) }
+// elects returns the leader election flag. A single node runs without an election, because waiting
+// for its old lease after a restart would count against upstream.
+func (r upstreamNode) elects() string { return fmt.Sprintf("--leader-elect=%t", len(r.members) > 0) }
 
-func (r rival) controllers() []string {
+func (r upstreamNode) controllers() []string {
 	return []string{
 		"kube-controller-manager", "--kubeconfig=" + r.pki("controllers.conf"), r.elects(),
 		"--use-service-account-credentials=true", "--root-ca-file=" + r.pki("ca.crt"),
@@ -102,20 +102,20 @@ func (r rival) controllers() []string {
 	}
 }
 
-func (r rival) scheduler() []string {
+func (r upstreamNode) scheduler() []string {
 	return []string{
 		"kube-scheduler", "--kubeconfig=" + r.pki("scheduler.conf"), r.elects(),
 		"--authentication-kubeconfig=" + r.pki("scheduler.conf"), "--authorization-kubeconfig=" + r.pki("scheduler.conf"),
 	}
 }
 
-func (r rival) kubelet() []string {
+func (r upstreamNode) kubelet() []string {
 	return []string{
 		"kubelet", "--config=" + r.pki("kubelet.yaml"), "--kubeconfig=" + r.pki("kubelet.conf"),
 		"--hostname-override=" + r.name, "--node-ip=" + r.ip,
 	}
 }
 
-func (r rival) proxy() []string {
+func (r upstreamNode) proxy() []string {
 	return []string{"kube-proxy", "--config=" + r.pki("proxy.yaml")}
 }

@@ -15,9 +15,8 @@ import (
 // clockTick is the unit of times in /proc, the same on every architecture.
 const clockTick = 10 * time.Millisecond
 
-// nodeCPU is the processor time that the node this program runs on has used
-// since its boot, but for what was run on it with testbed exec: this program.
-// Daemon, shims, plugin, runc and the pods themselves are in it.
+// nodeCPU returns the CPU time of the node that this program runs on, since its boot. It includes
+// the daemon, shims, runc and pods, but not this program.
 func nodeCPU() (time.Duration, error) {
 	all, err := cgroupCPU("")
 	if err != nil {
@@ -47,8 +46,7 @@ func cgroupCPU(group string) (time.Duration, error) {
 	return time.Duration(n) * time.Microsecond, err
 }
 
-// setShares gives a cluster, all of it together, that many times the processor
-// time of a process outside when both want it. It goes with the cluster.
+// setShares gives a whole cluster that many times the CPU share of an outside process.
 func setShares(id string, times int) error {
 	group := "moot-testbed-" + id
 	err := os.WriteFile(filepath.Join("/sys/fs/cgroup/cpu", group, "cpu.shares"), fmt.Append(nil, 1024*times), 0)
@@ -98,8 +96,8 @@ type usage struct {
 	Written int64 // bytes sent towards the disk, since its start
 }
 
-// nodeProcesses lists the processes in the pid namespace of a node's init, by
-// pid: those of pods have namespaces of their own and are not in it.
+// nodeProcesses lists the processes in a node's pid namespace, by pid. Pods have their own
+// namespaces and are not included.
 func nodeProcesses(initPID int) (map[int]usage, error) {
 	want, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", initPID))
 	if err != nil {
