@@ -47,7 +47,7 @@ func newSchemas() *schemas { return &schemas{documents: lru.New(maxDocuments)} }
 // install registers the documents of server, which must not serve its own. args are the user's.
 func (s *schemas) install(server *genericapiserver.GenericAPIServer, config *genericapiserver.Config, args []string) error {
 	s.container, s.v2, s.v3 = server.Handler.GoRestfulContainer, config.OpenAPIConfig, config.OpenAPIV3Config
-	index, err := newSchemaIndex(s.container.RegisteredWebServices(), schemaSettings(args))
+	index, err := newSchemaIndex(s.container.RegisteredWebServices(), args)
 	if err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package api
 
 import (
 	"bytes"
+	"cmp"
 	"compress/gzip"
 	"io"
 	"maps"
@@ -49,7 +50,9 @@ func record(handler http.Handler, r *http.Request) *document {
 	if !strings.Contains(strings.Join(header.Values("Vary"), ","), "Accept-Encoding") {
 		header.Add("Vary", "Accept-Encoding")
 	}
-	return &document{status: response.RespCode(), header: header, gzipped: bytes.Clone(body.Bytes())}
+	// Upstream writes nothing if it cannot parse the Accept header or build the document.
+	status := cmp.Or(response.RespCode(), http.StatusInternalServerError)
+	return &document{status: status, header: header, gzipped: bytes.Clone(body.Bytes())}
 }
 
 // ServeHTTP replays the response. It honours If-None-Match.

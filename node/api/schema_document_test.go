@@ -50,3 +50,12 @@ func TestDocumentReplaysResponse(t *testing.T) {
 		}
 	}
 }
+
+func TestDocumentOfSilentHandlerIsAnError(t *testing.T) {
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, schemaV3, nil)
+	w := httptest.NewRecorder()
+	record(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), r).ServeHTTP(w, r)
+	if w.Code != http.StatusInternalServerError {
+		t.Errorf("status is %d, want 500", w.Code)
+	}
+}

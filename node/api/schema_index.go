@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"runtime/debug"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -25,9 +25,12 @@ type schemaIndex struct {
 	built time.Time
 }
 
-// newSchemaIndex lists a document for each service. settings come from [schemaSettings].
-func newSchemaIndex(services []*restful.WebService, settings []string) (*schemaIndex, error) {
-	inputs := slices.Clone(settings)
+// newSchemaIndex lists a document for each service. args are the user's.
+func newSchemaIndex(services []*restful.WebService, args []string) (*schemaIndex, error) {
+	inputs, err := schemaSettings(args)
+	if err != nil {
+		return nil, err
+	}
 	for _, service := range services {
 		for _, route := range service.Routes() {
 			inputs = append(inputs, route.Method+" "+route.Path)
@@ -49,23 +52,18 @@ func newSchemaIndex(services []*restful.WebService, settings []string) (*schemaI
 	return &schemaIndex{hash: hash, data: data, built: time.Now()}, nil
 }
 
-// schemaSettings returns what the documents depend on besides the routes: the versions of all
-// modules, the feature gates and the user's arguments.
-func schemaSettings(args []string) []string {
-	settings := []string{strings.Join(args, "\x00")} // their order matters
-	if build, ok := debug.ReadBuildInfo(); ok {
-		settings = append(settings, build.Main.Version)
-		for _, module := range build.Deps {
-			if module.Replace != nil {
-				module = module.Replace
-			}
-			settings = append(settings, module.Path+"@"+module.Version)
-		}
+// schemaSettings returns what the documents depend on besides the routes: the binary, the feature
+// gates and the user's arguments.
+func schemaSettings(args []string) ([]string, error) {
+	binary, err := os.Stat("/proc/self/exe")
+	if err != nil {
+		return nil, fmt.Errorf("identify the binary: %w", err)
 	}
+	settings := []string{fmt.Sprintf("%d %d %q", binary.Size(), binary.ModTime().Unix(), args)}
 	for gate := range utilfeature.DefaultMutableFeatureGate.GetAll() {
 		settings = append(settings, fmt.Sprintf("%s=%t", gate, utilfeature.DefaultFeatureGate.Enabled(gate)))
 	}
-	return settings
+	return settings, nil
 }
 
 // ServeHTTP serves the index.

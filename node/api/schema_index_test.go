@@ -14,7 +14,7 @@ func indexOf(t *testing.T, args []string, paths ...string) *schemaIndex {
 	for _, path := range paths {
 		service.Route(service.GET(path).To(func(*restful.Request, *restful.Response) {}))
 	}
-	index, err := newSchemaIndex([]*restful.WebService{service}, schemaSettings(args))
+	index, err := newSchemaIndex([]*restful.WebService{service}, args)
 	if err != nil {
 		t.Fatal(err)
 	}
