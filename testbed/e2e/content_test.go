@@ -196,10 +196,23 @@ spec:
 		shell(t, fmt.Sprintf(find, uid, uid, "memory.limit_in_bytes", "memory.max")), fmt.Sprint(64<<20))
 	contains(t, "processor limit in the kernel",
 		shell(t, fmt.Sprintf(find, uid, uid, "cpu.cfs_quota_us", "cpu.max")), "10000")
+	s.checkKilledBeforeDaemon("burstable", "besteffort") // Guaranteed pods too, but only with CAP_SYS_RESOURCE
 	s.eventually("the large one is refused", func() error {
 		if r := s.field("pod/too-much", `.status.conditions[?(@.type=="PodScheduled")].reason`); r != "Unschedulable" {
 			return fmt.Errorf("reason %q", r)
 		}
 		return nil
 	})
+}
+
+// checkKilledBeforeDaemon checks that the kernel would kill these pods before the daemon when memory
+// runs out.
+func (s *space) checkKilledBeforeDaemon(pods ...string) {
+	s.Helper()
+	daemon := decode[int](s.T, shell(s.T, "cat /proc/$(pgrep -o -x moot)/oom_score"))
+	for _, pod := range pods {
+		if score := decode[int](s.T, s.kubectl("exec", pod, "--", "/web", "cat", "/proc/1/oom_score")); score <= daemon {
+			s.Errorf("pod %s has OOM score %d, which is not above the daemon's %d", pod, score, daemon)
+		}
+	}
 }
