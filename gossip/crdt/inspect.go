@@ -57,7 +57,7 @@ func (r *Record) Latest() Timestamp {
 	if err != nil {
 		return r.Timestamp
 	}
-	return max(r.Timestamp, s.maxStamp())
+	return max(r.Timestamp, s.maxTimestamp())
 }
 
 // forgottenDelete is a placeholder origin for the unknown delete of a tombstone that was already

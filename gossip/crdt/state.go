@@ -333,8 +333,8 @@ func (r *reader) incarnation(s *state) *incarnation {
 	return l
 }
 
-// maxStamp returns the highest timestamp in the state.
-func (s *state) maxStamp() Timestamp {
+// maxTimestamp returns the highest timestamp in the state.
+func (s *state) maxTimestamp() Timestamp {
 	var h Timestamp
 	for _, l := range s.incarnations {
 		h = max(h, l.created.timestamp)

@@ -88,5 +88,5 @@ func nextState(current *Record, dot Dot, timestamp Timestamp) (*state, Timestamp
 		}
 	}
 	s.seen.Note(dot)
-	return s, max(timestamp, current.Timestamp+1, s.maxStamp()+1)
+	return s, max(timestamp, current.Timestamp+1, s.maxTimestamp()+1)
 }

@@ -22,7 +22,7 @@ type question struct {
 	Since   time.Time `json:"since"`   // start: heartbeats from before do not count
 	Count   int       `json:"count"`   // pods one at a time; or to leave running
 	Batch   int       `json:"batch"`   // pods at once
-	Batches int       `json:"batches"` // how often
+	Batches int       `json:"batches"` // number of batches
 	Objects int       `json:"objects"` // ConfigMaps
 	Size    int       `json:"size"`    // bytes in each
 }

@@ -133,8 +133,8 @@ func parse(args []string) (settings, error) {
 	if err := flags.Parse(args); err != nil {
 		return s, err
 	}
-	if s.rounds < 1 || s.nodes < 1 || s.pods < 1 || s.batch < 1 || s.shares < 1 {
-		return s, errors.New("-rounds, -nodes, -pods, -batch and -shares must be positive")
+	if s.rounds < 1 || s.nodes < 1 || s.pods < 1 || s.batch < 1 || s.batches < 1 || s.shares < 1 {
+		return s, errors.New("-rounds, -nodes, -pods, -batch, -batches and -shares must be positive")
 	}
 	for _, dir := range []*string{&s.moot, &s.tools, &s.dir, &s.profiles} {
 		if *dir == "" {

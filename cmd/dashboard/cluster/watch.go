@@ -178,5 +178,5 @@ func (w *Watcher) noteOutage(r *dashboard.Record, err error) {
 		m.Nodes = append(m.Nodes, dashboard.Node{Name: n.Name, State: dashboard.Unknown, PodsUnknown: true})
 	}
 	r.Moments = append(r.Moments, m)
-	r.Problem = fmt.Sprintf("Nothing new comes from the API: %v. The tables show its last answer. This page goes on by itself when the API is back.", err)
+	r.Problem = fmt.Sprintf("The API does not answer: %v. The tables show its last response. This page resumes when the API is back.", err)
 }
