@@ -12,8 +12,8 @@ func TestGCPacerFollowsActivity(t *testing.T) {
 		cycles, allocated uint64
 		want              activity
 	}{
-		{"starting, with frequent collections", 10, 10, 100 * megabyte, activityStarting},
-		{"started", 1, 10, 100 * megabyte, activityNormal},
+		{"starting, with frequent collections", 9, 10, gcStartBytes / 10, activityStarting},
+		{"started", 1, 10, gcStartBytes / 10, activityNormal},
 		{"quiet for a while", 9, 0, megabyte / 2, activityNormal},
 		{"quiet for ten seconds", 1, 0, megabyte / 2, activityIdle},
 		{"quiet for a minute", 60, 0, megabyte / 2, activityIdle},
