@@ -2,7 +2,6 @@ package history
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -10,8 +9,6 @@ import (
 	"sync"
 	"testing"
 	"time"
-
-	"github.com/mootkube/moot/gossip/store"
 )
 
 // TestWithoutTheLeadersLink checks that a member that cannot reach the leader writes and reads
@@ -174,7 +171,6 @@ func (s *storm) write(ctx context.Context, i int) {
 		up := node.up
 		s.c.mu.Unlock()
 		if !up {
-			time.Sleep(time.Millisecond) //nolint:forbidigo // it starts again at some time
 			continue
 		}
 		key, value := fmt.Sprintf("/own/%d-%d", i, n%500), fmt.Sprint(n)
@@ -182,7 +178,7 @@ func (s *storm) write(ctx context.Context, i int) {
 			ok, err := increment(node, "/counter")
 			s.mu.Lock()
 			switch {
-			case errors.Is(err, store.ErrUnknownOutcome), err != nil:
+			case err != nil:
 				s.unknown++
 			case ok:
 				s.done++

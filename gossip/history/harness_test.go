@@ -190,18 +190,16 @@ func (n *node) start() {
 		log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node", n.name)
 	}
 	cfg.Log = log
-	var err error
-	if n.store, err = store.Open(cfg); err != nil {
+	db, err := store.Open(cfg)
+	if err != nil {
 		n.t.Fatal(err)
 	}
-	if n.listen, err = net.Listen("tcp", "127.0.0.1:0"); err != nil { //nolint:noctx // returns at once
+	listen, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // returns at once
+	if err != nil {
 		n.t.Fatal(err)
 	}
-	n.c.mu.Lock()
-	n.startTime, n.up = crdt.TimestampAt(time.Now()), true
-	n.c.mu.Unlock()
-	n.h = New(Config{
-		Name: n.name, Store: n.store, Members: func() []Member { return n.c.members(n) }, Dial: n.dial, Log: log,
+	h := New(Config{
+		Name: n.name, Store: db, Members: func() []Member { return n.c.members(n) }, Dial: n.dial, Log: log,
 		CountAsYoungest: func() {
 			n.c.mu.Lock()
 			n.startTime = crdt.TimestampAt(time.Now())
@@ -209,6 +207,11 @@ func (n *node) start() {
 		},
 		Lease: 600 * time.Millisecond, Heartbeat: 100 * time.Millisecond,
 	})
+	// Others may use the store only after New has set its leader.
+	n.c.mu.Lock()
+	n.store, n.h, n.listen = db, h, listen
+	n.startTime, n.up = crdt.TimestampAt(time.Now()), true
+	n.c.mu.Unlock()
 	ctx, cancel := context.WithCancel(context.Background())
 	storeCtx, cancelStore := context.WithCancel(context.Background())
 	n.cancel = cancel
@@ -241,6 +244,13 @@ func (n *node) stop() {
 	if up {
 		n.cancel()
 	}
+}
+
+// currentStore returns the node's store. Unlike the field, it is safe to use while the node restarts.
+func (n *node) currentStore() *store.Store {
+	n.c.mu.Lock()
+	defer n.c.mu.Unlock()
+	return n.store
 }
 
 func (n *node) dial(ctx context.Context, name string) (net.Conn, error) {
@@ -299,17 +309,17 @@ func (n *node) merge(ctx context.Context) {
 		}
 		for _, m := range n.c.members(n) {
 			if !m.Self && m.Alive && n.h.MergesFrom(m.Name) {
-				n.mergeFrom(ctx, n.c.find(m.Name))
+				n.mergeFrom(ctx, n.c.find(m.Name).currentStore())
 			}
 		}
 	}
 }
 
-func (n *node) mergeFrom(ctx context.Context, peer *node) {
-	if n.store.Vector().Includes(peer.store.Vector()) {
+func (n *node) mergeFrom(ctx context.Context, peer *store.Store) {
+	if n.store.Vector().Includes(peer.Vector()) {
 		return
 	}
-	tail, err := peer.store.Tail(ctx, n.store.Vector())
+	tail, err := peer.Tail(ctx, n.store.Vector())
 	if err != nil {
 		return
 	}
@@ -333,7 +343,7 @@ func nextFrame(ctx context.Context, tail *store.Tail) (store.Frame, error) {
 }
 
 func (n *node) put(ctx context.Context, key, value string) (int64, error) {
-	res, err := n.store.Txn(ctx, store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: []byte(key), Value: []byte(value)}}})
+	res, err := n.currentStore().Txn(ctx, store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: []byte(key), Value: []byte(value)}}})
 	return res.Revision, err
 }
 

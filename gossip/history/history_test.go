@@ -28,7 +28,8 @@ func TestMembersShareOneHistory(t *testing.T) {
 
 // increment adds one to a counter by compare and swap, and reports whether it did.
 func increment(n *node, key string) (bool, error) {
-	res, err := n.store.Range(n.t.Context(), store.RangeRequest{Key: []byte(key)})
+	db := n.currentStore()
+	res, err := db.Range(n.t.Context(), store.RangeRequest{Key: []byte(key)})
 	if err != nil {
 		return false, err
 	}
@@ -39,7 +40,7 @@ func increment(n *node, key string) (bool, error) {
 			return false, err
 		}
 	}
-	out, err := n.store.Txn(n.t.Context(), store.Txn{
+	out, err := db.Txn(n.t.Context(), store.Txn{
 		If:   []store.Compare{{Key: []byte(key), Target: store.TargetMod, Relation: store.Equal, Int: rev}},
 		Then: []store.Op{{Kind: store.OpPut, Key: []byte(key), Value: []byte(strconv.Itoa(value + 1))}},
 		Else: []store.Op{{Kind: store.OpRange, Range: store.RangeRequest{Key: []byte(key)}}},
