@@ -2,7 +2,7 @@ package api
 
 import (
 	"net/http"
-	"strings"
+	"slices"
 	"sync"
 
 	restful "github.com/emicklei/go-restful/v3"
@@ -39,9 +39,6 @@ type schemas struct {
 	documents *lru.Cache // *document by documentKey
 }
 
-// documentKey has the parts of a request that the response depends on.
-type documentKey struct{ path, accept string }
-
 func newSchemas() *schemas { return &schemas{documents: lru.New(maxDocuments)} }
 
 // install registers the documents of server, which must not serve its own. args are the user's.
@@ -65,21 +62,24 @@ func (s *schemas) install(server *genericapiserver.GenericAPIServer, config *gen
 func (s *schemas) forget() { s.v3.Definitions, s.v3.GetOperationIDAndTagsFromRoute = nil, nil }
 
 func (s *schemas) serveV3(w http.ResponseWriter, r *http.Request) {
-	for _, service := range s.container.RegisteredWebServices() {
-		if strings.TrimPrefix(r.URL.Path, schemaV3) == service.RootPath() {
-			doc := s.documentV3(service, r)
-			if doc.status == http.StatusOK {
-				s.index.allowCaching(w, r)
-			}
-			doc.ServeHTTP(w, r)
-			return
-		}
+	services := s.container.RegisteredWebServices()
+	i := slices.IndexFunc(services, func(service *restful.WebService) bool { return r.URL.Path == schemaV3+service.RootPath() })
+	if i < 0 {
+		http.NotFound(w, r)
+		return
 	}
-	http.NotFound(w, r)
+	key, ok := negotiate(w, r, "v3")
+	if !ok {
+		return
+	}
+	doc := s.documentV3(services[i], r, key)
+	if doc.status == http.StatusOK {
+		s.index.allowCaching(w, r)
+	}
+	doc.ServeHTTP(w, r)
 }
 
-func (s *schemas) documentV3(service *restful.WebService, r *http.Request) *document {
-	key := documentKey{path: r.URL.Path, accept: r.Header.Get("Accept")}
+func (s *schemas) documentV3(service *restful.WebService, r *http.Request, key documentKey) *document {
 	if doc := s.recorded(key); doc != nil {
 		return doc
 	}
@@ -87,7 +87,7 @@ func (s *schemas) documentV3(service *restful.WebService, r *http.Request) *docu
 	defer s.building.Unlock()
 	doc := s.recorded(key) // another request may have built it meanwhile
 	if doc == nil {
-		doc = record(s.buildV3(service), r)
+		doc = record(s.buildV3(service), r, key.mediaType)
 		s.remember(key, doc)
 	}
 	return doc

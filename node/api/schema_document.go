@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/munnerz/goautoneg"
 	"k8s.io/apiserver/pkg/util/responsewriter"
 )
 
@@ -19,6 +20,26 @@ type document struct {
 	header  http.Header
 	gzipped []byte
 	source  string // version 2 only: ETag of the aggregator's document that it includes
+}
+
+// documentKey has the parts of a request that the response depends on.
+type documentKey struct{ path, mediaType string }
+
+// negotiate returns the key of the document that r asks for. version is "v2" or "v3". If the client
+// accepts no encoding, negotiate answers the request and returns false.
+func negotiate(w http.ResponseWriter, r *http.Request, version string) (documentKey, bool) {
+	spec := "application/com.github.proto-openapi.spec." + version
+	protobuf, deprecated := spec+".v1.0+protobuf", spec+"@v1.0+protobuf"
+	mediaType := goautoneg.Negotiate(cmp.Or(r.Header.Get("Accept"), "*/*"), []string{"application/json", protobuf, deprecated})
+	switch mediaType {
+	case "":
+		w.Header().Add("Vary", "Accept")
+		http.Error(w, "the Accept header must allow application/json or "+protobuf, http.StatusNotAcceptable)
+		return documentKey{}, false
+	case deprecated:
+		mediaType = protobuf
+	}
+	return documentKey{path: r.URL.Path, mediaType: mediaType}, true
 }
 
 // fetched is a complete response in memory.
@@ -37,9 +58,9 @@ func fetch(handler http.Handler, r *http.Request, header http.Header) fetched {
 	return response
 }
 
-// record returns the response of handler to the path and Accept header of r.
-func record(handler http.Handler, r *http.Request) *document {
-	response := fetch(handler, r, http.Header{"Accept": {r.Header.Get("Accept")}})
+// record returns the response of handler to the path of r, in the given media type.
+func record(handler http.Handler, r *http.Request, mediaType string) *document {
+	response := fetch(handler, r, http.Header{"Accept": {mediaType}})
 	var body bytes.Buffer
 	z := gzip.NewWriter(&body)
 	_, _ = z.Write(response.Data()) // writes to a buffer cannot fail
@@ -50,7 +71,7 @@ func record(handler http.Handler, r *http.Request) *document {
 	if !strings.Contains(strings.Join(header.Values("Vary"), ","), "Accept-Encoding") {
 		header.Add("Vary", "Accept-Encoding")
 	}
-	// Upstream writes nothing if it cannot parse the Accept header or build the document.
+	// Upstream writes nothing if it cannot build the document.
 	status := cmp.Or(response.RespCode(), http.StatusInternalServerError)
 	return &document{status: status, header: header, gzipped: bytes.Clone(body.Bytes())}
 }

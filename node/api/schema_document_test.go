@@ -10,7 +10,7 @@ import (
 
 func TestDocumentReplaysResponse(t *testing.T) {
 	request := httptest.NewRequestWithContext(t.Context(), http.MethodGet, schemaV2, nil)
-	request.Header = http.Header{"Accept": {"application/json"}, "If-None-Match": {`"1"`}}
+	request.Header = http.Header{"If-None-Match": {`"1"`}}
 	doc := record(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("If-None-Match") != "" {
 			t.Error("the recorded request is conditional")
@@ -18,7 +18,7 @@ func TestDocumentReplaysResponse(t *testing.T) {
 		w.Header().Set("Etag", `"1"`)
 		w.Header().Set("Content-Type", r.Header.Get("Accept"))
 		_, _ = io.WriteString(w, "{}")
-	}), request)
+	}), request, "application/json")
 
 	for _, c := range []struct {
 		header   http.Header
@@ -54,8 +54,31 @@ func TestDocumentReplaysResponse(t *testing.T) {
 func TestDocumentOfSilentHandlerIsAnError(t *testing.T) {
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, schemaV3, nil)
 	w := httptest.NewRecorder()
-	record(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), r).ServeHTTP(w, r)
+	record(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), r, "application/json").ServeHTTP(w, r)
 	if w.Code != http.StatusInternalServerError {
 		t.Errorf("status is %d, want 500", w.Code)
+	}
+}
+
+func TestNegotiate(t *testing.T) {
+	const protobuf = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf"
+	for accept, want := range map[string]string{
+		"":                                    "application/json",
+		"application/json, */*":               "application/json",
+		"text/html, application/*;q=0.5":      "application/json",
+		"application/json;q=0.5, " + protobuf: protobuf,
+		"application/com.github.proto-openapi.spec.v3@v1.0+protobuf": protobuf,
+		"application/com.github.proto-openapi.spec.v2@v1.0+protobuf": "",
+		"text/html": "",
+		"garbage":   "",
+	} {
+		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, schemaV3+"/api/v1", nil)
+		r.Header.Set("Accept", accept)
+		w := httptest.NewRecorder()
+		key, ok := negotiate(w, r, "v3")
+		refused := w.Code == http.StatusNotAcceptable
+		if key.mediaType != want || ok != (want != "") || ok == refused {
+			t.Errorf("Accept %q: got %q, %t and status %d, want %q", accept, key.mediaType, ok, w.Code, want)
+		}
 	}
 }

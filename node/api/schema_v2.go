@@ -29,7 +29,11 @@ func (s *schemas) filterV2(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		doc, err := s.documentV2(next, r)
+		key, ok := negotiate(w, r, "v2")
+		if !ok {
+			return
+		}
+		doc, err := s.documentV2(next, r, key)
 		if err != nil {
 			http.Error(w, "build OpenAPI document: "+err.Error(), http.StatusServiceUnavailable)
 			return
@@ -39,10 +43,7 @@ func (s *schemas) filterV2(next http.Handler) http.Handler {
 }
 
 // documentV2 returns the recorded document, and rebuilds it if the aggregator's has changed.
-func (s *schemas) documentV2(next http.Handler, r *http.Request) (*document, error) {
-	s.building.Lock()
-	defer s.building.Unlock()
-	key := documentKey{path: schemaV2, accept: r.Header.Get("Accept")}
+func (s *schemas) documentV2(next http.Handler, r *http.Request, key documentKey) (*document, error) {
 	header := http.Header{"Accept": {"application/json"}}
 	known := s.recorded(key)
 	if known != nil {
@@ -55,14 +56,20 @@ func (s *schemas) documentV2(next http.Handler, r *http.Request) (*document, err
 	case others.RespCode() != http.StatusOK:
 		return nil, fmt.Errorf("aggregator answered with status %d", others.RespCode())
 	}
+	source := others.Header().Get("Etag")
+	s.building.Lock()
+	defer s.building.Unlock()
+	if doc := s.recorded(key); doc != nil && doc.source == source {
+		return doc, nil // another request has built it meanwhile
+	}
 	merged, err := s.mergeV2(others.Data())
 	if err != nil {
 		return nil, err
 	}
 	m := mux.NewPathRecorderMux("schema")
 	handler.NewOpenAPIService(merged).RegisterOpenAPIVersionedService(schemaV2, m)
-	doc := record(m, r)
-	doc.source = others.Header().Get("Etag")
+	doc := record(m, r, key.mediaType)
+	doc.source = source
 	s.remember(key, doc)
 	return doc, nil
 }
