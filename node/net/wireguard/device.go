@@ -33,7 +33,8 @@ type Device struct {
 	Program string // binary that runs WireGuard if the kernel lacks it
 	LogFile string // log file of that binary
 
-	announced map[Key]netip.AddrPort // where peers were said to be
+	announced   map[Key]netip.AddrPort // the addresses that the peers last announced
+	prioritized int                    // index of the interface whose process was prioritized
 }
 
 // ErrUnsupported means that WireGuard works neither in the kernel nor in user space.
@@ -50,8 +51,23 @@ func Supported() bool {
 	return netlink.LinkAdd(link) == nil && netlink.LinkDel(link) == nil
 }
 
-// Ensure creates the interface unless it exists.
+// Ensure creates the interface unless it exists. If a process runs it, Ensure raises that process's
+// priority, also if an earlier daemon started it.
 func (d *Device) Ensure() (netlink.Link, error) {
+	link, err := d.findOrCreate()
+	if err != nil {
+		return nil, err
+	}
+	if index := link.Attrs().Index; !ByKernel(link) && index != d.prioritized {
+		d.prioritized = index
+		_ = prioritize(d.socket()) // needs CAP_SYS_NICE; WireGuard also works without it
+	}
+	return link, nil
+}
+
+func (d *Device) socket() string { return filepath.Join(sockets, d.Name+".sock") }
+
+func (d *Device) findOrCreate() (netlink.Link, error) {
 	link, err := netlink.LinkByName(d.Name)
 	if err == nil {
 		return link, nil
@@ -138,7 +154,7 @@ func (d *Device) Remove() error {
 	look := time.NewTicker(10 * time.Millisecond)
 	defer look.Stop()
 	for late := time.Now().Add(endWithin); time.Now().Before(late); <-look.C {
-		if _, err := os.Lstat(filepath.Join(sockets, d.Name+".sock")); errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Lstat(d.socket()); errors.Is(err, fs.ErrNotExist) {
 			break // the process removes its socket last
 		}
 	}
