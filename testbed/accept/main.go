@@ -43,6 +43,7 @@ type settings struct {
 	nodes     int
 	rounds    int
 	objects   int
+	rate      int
 	soak      time.Duration
 	partition time.Duration
 	wait      time.Duration
@@ -59,7 +60,7 @@ type settings struct {
 }
 
 func newRoot() *cobra.Command {
-	set := settings{bin: "bin", nodes: 5, rounds: 3, objects: 100_000, soak: 30 * time.Minute, partition: time.Minute, wait: 5 * time.Minute, seed: rand.Uint64N(1e9),
+	set := settings{bin: "bin", nodes: 5, rounds: 3, objects: 100_000, rate: 100, soak: 30 * time.Minute, partition: time.Minute, wait: 5 * time.Minute, seed: rand.Uint64N(1e9),
 		ways: []string{deadNode, scenario.LeaderLeave, scenario.LeaderCrash, scenario.LeaderKill, scenario.LeaderStop}}
 	if d, err := time.ParseDuration(os.Getenv("MOOT_SOAK")); err == nil {
 		set.soak = d
@@ -76,6 +77,9 @@ func newRoot() *cobra.Command {
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if set.rate < 1 || set.rate > 10_000 {
+				return fmt.Errorf("--rate is %d; it must be between 1 and 10000", set.rate)
+			}
 			set.given = cmd.Flags().Changed
 			for _, name := range args {
 				if err := set.run(cmd.Context(), name); err != nil {
@@ -91,6 +95,7 @@ func newRoot() *cobra.Command {
 	f.IntVar(&set.nodes, "nodes", set.nodes, "number of nodes (together, once-rounds: 3 unless set)")
 	f.IntVar(&set.rounds, "rounds", set.rounds, "repetitions of each measurement; for together, pairs of helm upgrades (default 500); for once-rounds, the last round (default 200)")
 	f.IntVar(&set.objects, "objects", set.objects, "number of objects that a joining node copies")
+	f.IntVar(&set.rate, "rate", set.rate, "new connections a second for each client in drop and upgrade; lower it if they saturate the machine")
 	f.DurationVar(&set.soak, "for", set.soak, "how long chaos and consistency last (MOOT_SOAK)")
 	f.BoolVar(&set.faults, "faults", true, "inject leader failures in consistency")
 	f.DurationVar(&set.partition, "cut", set.partition, "duration of a partition")
@@ -349,13 +354,15 @@ func cloudTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return
 // dropBound is generous. The measured time is printed next to the promised one.
 const dropBound = 10 * time.Second
 
-func dropTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
-	return b.Drop(ctx, dropBound)
+func dropTrial(ctx context.Context, b *scenario.Bed, set settings) error {
+	return b.Drop(ctx, dropBound, set.rate)
 }
 
 func namesTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Names(ctx) }
 
-func upgradeTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Upgrade(ctx) }
+func upgradeTrial(ctx context.Context, b *scenario.Bed, set settings) error {
+	return b.Upgrade(ctx, set.rate)
+}
 
 func ebpfLeaksTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
 	return b.LoadAllEBPF(ctx)

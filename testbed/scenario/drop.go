@@ -33,10 +33,10 @@ const (
 // Drop injects one fault after another while clients send requests continuously, and prints what
 // they noticed. Graceful pod termination and daemon restarts must not fail any connection. When a
 // node dies, errors for longer than promised are reported, and errors for longer than bound fail
-// the scenario.
-func (b *Bed) Drop(ctx context.Context, bound time.Duration) error {
+// the scenario. Clients without persistent connections open rate connections a second.
+func (b *Bed) Drop(ctx context.Context, bound time.Duration, rate int) error {
 	ctx, cancel := context.WithCancel(ctx)
-	d, err := b.openDrop(ctx)
+	d, err := b.openDrop(ctx, rate)
 	if d != nil {
 		defer d.running.Wait()
 	}
@@ -61,6 +61,7 @@ type drop struct {
 	*space
 	leader, victim string
 	client         string // the node where clients are
+	rate           int    // new connections a second, for each client
 	asked          []*watched
 	running        sync.WaitGroup // of clients
 }
@@ -87,13 +88,13 @@ func (w *watched) report(ctx context.Context, path string) ([]caller.Report, err
 	return out, errors.Join(err, resp.Body.Close())
 }
 
-func (b *Bed) openDrop(ctx context.Context) (*drop, error) {
+func (b *Bed) openDrop(ctx context.Context, rate int) (*drop, error) {
 	leader, err := b.OneLeader(ctx, b.Nodes)
 	if err != nil {
 		return nil, err
 	}
 	others := b.Others(leader)
-	d := &drop{leader: leader, client: others[0], victim: others[1]}
+	d := &drop{leader: leader, client: others[0], victim: others[1], rate: rate}
 	if d.space, err = b.space(ctx, "drop", d.client); err != nil {
 		return nil, err
 	}
@@ -114,7 +115,7 @@ func (b *Bed) openDrop(ctx context.Context) (*drop, error) {
 	if err := d.startClients(ctx, at(svc.Spec.ClusterIP, 80), at(addr.String(), svc.Spec.Ports[0].NodePort)); err != nil {
 		return d, err
 	}
-	b.Printf("clients on %s and outside, 100 connections a second each; %s leads, %s is the victim; a backend on each", d.client, d.leader, d.victim)
+	b.Printf("clients on %s and outside, %d connections a second each; %s leads, %s is the victim; a backend on each", d.client, rate, d.leader, d.victim)
 	return d, nil
 }
 
@@ -185,7 +186,7 @@ func (d *drop) startClients(ctx context.Context, cluster, nodePort string) error
 	fromNode := func(ctx context.Context, network, addr string) (net.Conn, error) {
 		return d.Dial(ctx, d.client, network, addr)
 	}
-	ask := []string{"ask", "--listen"}
+	ask := []string{"ask", "--every", (time.Second / time.Duration(d.rate)).String(), "--listen"}
 	// Enough connections to reach each backend, with a long timeout to measure how long they hang.
 	hold := []string{"hold", "--conns", "12", "--timeout", "20s", "--listen"}
 	for _, p := range []struct {

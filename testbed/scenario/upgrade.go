@@ -36,12 +36,12 @@ type upgrade struct {
 // clients write through all nodes and call a Service. No Service request may fail, no container may
 // restart, no acknowledged write may be lost, and all nodes must end with one history. One node is
 // off throughout, and returns with the older version and a local change. A backup from the older
-// version is restored as a new cluster.
-func (b *Bed) Upgrade(ctx context.Context) error {
+// version is restored as a new cluster. For rate, see [Bed.Drop].
+func (b *Bed) Upgrade(ctx context.Context, rate int) error {
 	all := b.Nodes
 	defer func() { b.Nodes = all }()
 	ctx, cancel := context.WithCancel(ctx)
-	d, err := b.openDrop(ctx)
+	d, err := b.openDrop(ctx, rate)
 	if d != nil {
 		defer d.running.Wait()
 	}
@@ -246,7 +246,7 @@ func (u *upgrade) warned(ctx context.Context, via string) error {
 	if u.apart {
 		older = slices.DeleteFunc(slices.Clone(u.older), func(n string) bool { return !slices.Contains(u.Nodes, n) })
 	}
-	return u.eventually(ctx, "what "+via+" reports older versions", func(ctx context.Context) error {
+	return u.eventually(ctx, "the older members that "+via+" reports", func(ctx context.Context) error {
 		m, err := u.Membership(ctx, via)
 		if err != nil {
 			return err
