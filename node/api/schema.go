@@ -22,7 +22,7 @@ const (
 	schemaV2 = "/openapi/v2"
 	schemaV3 = "/openapi/v3"
 	// maxDocuments bounds the recorded responses; the least recently used one is dropped.
-	// There are about 30 documents in two encodings, of 400 KB at most.
+	// There are about 30 documents in two media types, of 400 KB at most.
 	maxDocuments = 64
 )
 
@@ -41,7 +41,8 @@ type schemas struct {
 
 func newSchemas() *schemas { return &schemas{documents: lru.New(maxDocuments)} }
 
-// install registers the documents of server, which must not serve its own. args are the user's.
+// install registers the documents of server, which must not serve its own. args are the user's
+// API server flags.
 func (s *schemas) install(server *genericapiserver.GenericAPIServer, config *genericapiserver.Config, args []string) error {
 	s.container, s.v2, s.v3 = server.Handler.GoRestfulContainer, config.OpenAPIConfig, config.OpenAPIV3Config
 	index, err := newSchemaIndex(s.container.RegisteredWebServices(), args)

@@ -26,7 +26,7 @@ type document struct {
 type documentKey struct{ path, mediaType string }
 
 // negotiate returns the key of the document that r asks for. version is "v2" or "v3". If the client
-// accepts no encoding, negotiate answers the request and returns false.
+// accepts no supported media type, negotiate answers the request and returns false.
 func negotiate(w http.ResponseWriter, r *http.Request, version string) (documentKey, bool) {
 	spec := "application/com.github.proto-openapi.spec." + version
 	protobuf, deprecated := spec+".v1.0+protobuf", spec+"@v1.0+protobuf"

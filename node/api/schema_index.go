@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -25,7 +26,7 @@ type schemaIndex struct {
 	built time.Time
 }
 
-// newSchemaIndex lists a document for each service. args are the user's.
+// newSchemaIndex lists a document for each service. args are the user's API server flags.
 func newSchemaIndex(services []*restful.WebService, args []string) (*schemaIndex, error) {
 	inputs, err := schemaSettings(args)
 	if err != nil {
@@ -60,6 +61,9 @@ func schemaSettings(args []string) ([]string, error) {
 		return nil, fmt.Errorf("identify the binary: %w", err)
 	}
 	settings := []string{fmt.Sprintf("%d %d %q", binary.Size(), binary.ModTime().Unix(), args)}
+	if build, ok := debug.ReadBuildInfo(); ok { // reproducible builds all have the same time
+		settings = append(settings, build.String())
+	}
 	for gate := range utilfeature.DefaultMutableFeatureGate.GetAll() {
 		settings = append(settings, fmt.Sprintf("%s=%t", gate, utilfeature.DefaultFeatureGate.Enabled(gate)))
 	}

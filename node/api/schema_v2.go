@@ -43,7 +43,10 @@ func (s *schemas) filterV2(next http.Handler) http.Handler {
 }
 
 // documentV2 returns the recorded document, and rebuilds it if the aggregator's has changed.
+// It fetches that under the lock, so that waiting requests do not each hold a copy.
 func (s *schemas) documentV2(next http.Handler, r *http.Request, key documentKey) (*document, error) {
+	s.building.Lock()
+	defer s.building.Unlock()
 	header := http.Header{"Accept": {"application/json"}}
 	known := s.recorded(key)
 	if known != nil {
@@ -56,12 +59,6 @@ func (s *schemas) documentV2(next http.Handler, r *http.Request, key documentKey
 	case others.RespCode() != http.StatusOK:
 		return nil, fmt.Errorf("aggregator answered with status %d", others.RespCode())
 	}
-	source := others.Header().Get("Etag")
-	s.building.Lock()
-	defer s.building.Unlock()
-	if doc := s.recorded(key); doc != nil && doc.source == source {
-		return doc, nil // another request has built it meanwhile
-	}
 	merged, err := s.mergeV2(others.Data())
 	if err != nil {
 		return nil, err
@@ -69,7 +66,7 @@ func (s *schemas) documentV2(next http.Handler, r *http.Request, key documentKey
 	m := mux.NewPathRecorderMux("schema")
 	handler.NewOpenAPIService(merged).RegisterOpenAPIVersionedService(schemaV2, m)
 	doc := record(m, r, key.mediaType)
-	doc.source = source
+	doc.source = others.Header().Get("Etag")
 	s.remember(key, doc)
 	return doc, nil
 }
