@@ -14,34 +14,46 @@ import (
 
 // TestWireGuardProcessIsPrioritized checks a new process, and one that an older daemon left.
 func TestWireGuardProcessIsPrioritized(t *testing.T) {
-	s := newEncrypted(t)
-	if out, _ := exec.Command("nice", "-n", "-1", "true").CombinedOutput(); len(out) > 0 {
-		t.Skipf("cannot raise priorities: %s", out)
+	if out, err := exec.Command("nice", "-n", "-10", "true").CombinedOutput(); err != nil || len(out) > 0 {
+		t.Skipf("cannot raise priorities: %v %s", err, out)
 	}
+	s := newEncrypted(t)
 	s.settle(encrypted)
-	threads := s.wireGuardThreads("n1")
-	if len(threads) == 0 {
+	if s.nodes["n1"].Encrypted().By == "kernel" {
 		t.Skip("the kernel has WireGuard")
 	}
+	threads := s.wireGuardThreads("n1")
+	if len(threads) == 0 {
+		t.Fatal("n1 has no WireGuard process")
+	}
+	own := niceness(t, 0)
 	check := func(when string) {
 		t.Helper()
+		s.connect()
 		for _, thread := range threads {
-			// The system call returns 20 minus the niceness.
-			if got, err := unix.Getpriority(unix.PRIO_PROCESS, thread); err != nil || 20-got != -10 {
-				t.Errorf("%s: thread %d has niceness %d, error %v; want -10", when, thread, 20-got, err)
+			if got, want := niceness(t, thread), max(own-10, -20); got != want {
+				t.Errorf("%s: thread %d has niceness %d, want %d", when, thread, got, want)
 			}
 		}
 	}
 	check("after the start")
 	for _, thread := range threads {
-		if err := unix.Setpriority(unix.PRIO_PROCESS, thread, 0); err != nil {
+		if err := unix.Setpriority(unix.PRIO_PROCESS, thread, own); err != nil {
 			t.Fatal(err)
 		}
 	}
 	restarted := s.nodes["n1"]
 	restarted.encryptor = newEncryptor(&restarted.cfg)
-	s.connect()
 	check("after a restart of the daemon")
+}
+
+func niceness(t *testing.T, thread int) int {
+	t.Helper()
+	priority, err := unix.Getpriority(unix.PRIO_PROCESS, thread)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return 20 - priority
 }
 
 // wireGuardThreads returns the thread IDs of a node's WireGuard process.

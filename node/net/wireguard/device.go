@@ -33,8 +33,7 @@ type Device struct {
 	Program string // binary that runs WireGuard if the kernel lacks it
 	LogFile string // log file of that binary
 
-	announced   map[Key]netip.AddrPort // the addresses that the peers last announced
-	prioritized int                    // index of the interface whose process was prioritized
+	announced map[Key]netip.AddrPort // the addresses that the peers last announced
 }
 
 // ErrUnsupported means that WireGuard works neither in the kernel nor in user space.
@@ -51,15 +50,14 @@ func Supported() bool {
 	return netlink.LinkAdd(link) == nil && netlink.LinkDel(link) == nil
 }
 
-// Ensure creates the interface unless it exists. If a process runs it, Ensure raises that process's
-// priority, also if an earlier daemon started it.
+// Ensure creates the interface unless it exists. With user-space WireGuard, it also raises the
+// process's priority, even if an earlier daemon started the process.
 func (d *Device) Ensure() (netlink.Link, error) {
 	link, err := d.findOrCreate()
 	if err != nil {
 		return nil, err
 	}
-	if index := link.Attrs().Index; !ByKernel(link) && index != d.prioritized {
-		d.prioritized = index
+	if !ByKernel(link) {
 		_ = prioritize(d.socket()) // needs CAP_SYS_NICE; WireGuard also works without it
 	}
 	return link, nil
