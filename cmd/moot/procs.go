@@ -52,7 +52,8 @@ func (p *procsPacer) sample(used processUsage, delay time.Duration) {
 	}
 }
 
-// procs returns GOMAXPROCS, given Go's default for it and the number of cores.
+// procs returns GOMAXPROCS, given Go's default for it and the number of cores. That default is at
+// least 2, so it does not reveal a CPU quota on a machine with two cores.
 func (p *procsPacer) procs(byDefault, cores int) int {
 	switch {
 	case p.idleSamples == procsIdleSamples:
