@@ -21,7 +21,7 @@ var (
 	peerMemory = volatileOrigin | 7
 )
 
-// remote returns a record that a peer made.
+// remote returns a record written by a peer.
 func remote(key, value string, seq uint64, at time.Time) *crdt.Record {
 	origin := peerOrigin
 	if !classOf([]byte(key)).durable {
@@ -48,7 +48,7 @@ func TestClocksAfterAPowerLoss(t *testing.T) {
 	for what, ahead := range map[time.Duration]error{4 * time.Minute: nil, 6 * time.Minute: crdt.ErrDrift} {
 		err := b.s.Apply(t.Context(), []*crdt.Record{remote(fmt.Sprint("/registry/z/", what), "x", uint64(what), time.Now().Add(what))}, nil)
 		if !errors.Is(err, ahead) {
-			t.Errorf("a change of a clock that is %v ahead: %v, want %v", what, err, ahead)
+			t.Errorf("change from a clock that is %v ahead: got %v, want %v", what, err, ahead)
 		}
 	}
 }
@@ -71,7 +71,7 @@ func TestClockCorrected(t *testing.T) {
 				put(t, r.s, "/registry/x/edited", want)
 				a.settle()
 				if got := get(t, other.s, "/registry/x/edited", 0); got != want {
-					t.Errorf("%s is %s elsewhere", want, got)
+					t.Errorf("wrote %s, but the other replica has %s", want, got)
 				}
 			}
 			for i, r := range a.replicas {
@@ -134,7 +134,7 @@ func TestApplyRefuses(t *testing.T) {
 				t.Errorf("apply: %v, want %v", err, c.want)
 			}
 			if a.s.Digest() != digest || !vector.Includes(a.s.Vector()) || a.s.Revision() != rev {
-				t.Error("a refused change changed something")
+				t.Error("a rejected Apply modified the store")
 			}
 		})
 	}
@@ -165,7 +165,7 @@ func TestApplyIsAtomic(t *testing.T) {
 		}
 		included := a.s.Vector()[peerOrigin]
 		if included != 0 && included != n {
-			t.Fatalf("%d changes are included", included)
+			t.Fatalf("the version vector covers %d changes, want all or none", included)
 		}
 	}
 }
@@ -204,7 +204,7 @@ func TestReplacedObject(t *testing.T) {
 	a.settle()
 	a.check()
 	if got := uidOf([]byte(get(t, a.s, "/registry/x", 0))); got != "older" {
-		t.Errorf("%s is left", got)
+		t.Errorf("the remaining object is %s, want older", got)
 	}
 	conflicts, err := a.s.Conflicts(t.Context())
 	if err != nil || len(conflicts) != 1 || conflicts[0].UID != "younger" || conflicts[0].Key != "/registry/x" {
@@ -212,7 +212,7 @@ func TestReplacedObject(t *testing.T) {
 	}
 }
 
-// TestConflictsAreBounded: the newest are kept, the same ones everywhere.
+// TestConflictsAreBounded: all replicas keep the same, newest conflicts.
 func TestConflictsAreBounded(t *testing.T) {
 	a, b := pair(t, nil)
 	const n = maxConflicts + 200
@@ -230,7 +230,7 @@ func TestConflictsAreBounded(t *testing.T) {
 	}
 	for _, c := range conflicts {
 		if c.Key < fmt.Sprintf("/registry/x/%04d", n-maxConflicts) {
-			t.Fatalf("the conflict of %s is still there", c.Key)
+			t.Fatalf("the old conflict for %s was not dropped", c.Key)
 		}
 	}
 }
@@ -270,10 +270,10 @@ func TestObservedConflictsPushNothingOut(t *testing.T) {
 		}
 	}
 	if !slices.Equal(words, []string{"/registry/x.spec.word"}) {
-		t.Errorf("what people wrote: %v", words)
+		t.Errorf("conflicts between user writes: got %v, want only .spec.word", words)
 	}
 	if observed == 0 || observed > maxConflicts {
-		t.Errorf("%d of what is observed", observed)
+		t.Errorf("got %d status conflicts, want 1 to maxConflicts", observed)
 	}
 }
 
@@ -315,10 +315,10 @@ func TestDelayReply(t *testing.T) {
 	<-calls
 	stop()
 	if err := <-answered; err != nil {
-		t.Errorf("delayed when the store closed: %v", err)
+		t.Errorf("a delayed write failed when the store closed: %v", err)
 	}
 	if len(calls) != 0 {
-		t.Errorf("%d calls too many", len(calls))
+		t.Errorf("%d unexpected calls of DelayReply", len(calls))
 	}
 }
 

@@ -124,7 +124,7 @@ func cpuTime(b *testing.B) time.Duration {
 	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
 }
 
-// BenchmarkReplicate carries puts from one store to another, frame by frame.
+// BenchmarkReplicate replicates puts from one store to another, frame by frame.
 func BenchmarkReplicate(b *testing.B) {
 	for _, class := range []string{"pods", "events"} {
 		b.Run(class, func(b *testing.B) {

@@ -40,7 +40,7 @@ func interruptIngest(t *testing.T, a *replica) (s *Store, crash func()) {
 		t.Helper()
 		stop()
 		if crashed == nil {
-			t.Fatal("no table was taken in")
+			t.Fatal("no table was ingested")
 		}
 		a.fs = crashed
 		a.reopen(true)
@@ -91,12 +91,12 @@ func (c *cluster) checkCovered() {
 		v := r.s.Vector()
 		r.s.view.Load().items.Ascend(func(it *item) bool {
 			if d := it.newest().dot; !v.Covers(d) {
-				c.t.Errorf("replica %d has %s with %s, which no version vector includes", r.id, it.key, r.dot(d))
+				c.t.Errorf("replica %d has %s with dot %s, which its version vector does not cover", r.id, it.key, r.dot(d))
 			}
 			return true
 		})
 		if len(r.s.Uncovered()) > 0 {
-			c.t.Errorf("replica %d has %v beyond its version vector", r.id, r.s.Uncovered())
+			c.t.Errorf("replica %d has changes %v that its version vector does not cover", r.id, r.s.Uncovered())
 		}
 	}
 }

@@ -85,7 +85,7 @@ func TestBulkIsIngested(t *testing.T) {
 		t.Errorf("after a restart digest %v, vector %v, revision %d; before %v, %v, %d", s.Digest(), s.Vector(), s.Revision(), digest, vector, rev)
 	}
 	if got := get(t, s, "/registry/configmaps/default/01999", 0); !strings.HasPrefix(got, "1999x") {
-		t.Errorf("an object reads %.20q", got)
+		t.Errorf("after a restart an object has the wrong value %.20q", got)
 	}
 }
 
@@ -102,7 +102,7 @@ func TestBulkKnownAlready(t *testing.T) {
 		}
 	}
 	if left, err := os.ReadDir(cfg.Dir); err != nil || bytes.Contains(fmt.Append(nil, left), []byte("BULK")) {
-		t.Errorf("%v, %v are left", left, err)
+		t.Errorf("want no leftover table, got files %v, error %v", left, err)
 	}
 	stop()
 	start(t, cfg)
@@ -113,7 +113,7 @@ func TestBulkKnownAlready(t *testing.T) {
 // the rest.
 func TestBulkPowerLoss(t *testing.T) {
 	frames := sent(t, 3000)
-	rng := rand.New(rand.NewPCG(uint64(os.Getpid()), 0)) //nolint:gosec // a test's
+	rng := rand.New(rand.NewPCG(uint64(os.Getpid()), 0)) //nolint:gosec // test randomness
 	for range 5 {
 		loseBulkPower(t, frames, rng)
 	}
@@ -124,10 +124,10 @@ func loseBulkPower(t *testing.T, frames []Frame, rng *rand.Rand) {
 	fs := vfs.NewCrashableMem()
 	cfg := testConfig(t)
 	cfg.FS = fs
-	cfg.HistoryEntries = 500 // revisions are removed meanwhile
+	cfg.HistoryEntries = 500 // the history is compacted during the test
 	s, end := start(t, cfg)
 	defer end()
-	var applied, own atomic.Int64 // frames, and the last write of the store's own
+	var applied, own atomic.Int64 // frames applied, and the last local write
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -152,7 +152,7 @@ func loseBulkPower(t *testing.T, frames []Frame, rng *rand.Rand) {
 	})
 	for i := range 3 {
 		want, more := own.Load(), min(applied.Load()+rng.Int64N(4), int64(len(frames)))
-		eventually(t, "some frames", func() bool { return applied.Load() >= more })
+		eventually(t, "more frames are applied", func() bool { return applied.Load() >= more })
 		crashed := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: rng.IntN(101), RNG: rng})
 		checkBulkCrashed(t, i, cfg, crashed, frames, int(want))
 	}
@@ -167,14 +167,14 @@ func checkBulkCrashed(t *testing.T, i int, cfg Config, fs *vfs.MemFS, frames []F
 	defer stop()
 	var got int
 	if _, err := fmt.Sscan(get(t, s, "/moot/local/own", 0), &got); err != nil && own > 0 || got < own {
-		t.Errorf("crash %d: own write %d is %d: %v", i, own, got, err)
+		t.Errorf("crash %d: local write %d was acknowledged, but read %d: %v", i, own, got, err)
 	}
 	last, want := frames[len(frames)-1], int64(0)
 	for _, f := range frames {
 		want += int64(len(f.Records))
 	}
 	if s.Vector().Includes(last.Vector) && s.Digest().Keys < want {
-		t.Errorf("crash %d: the version vector covers everything and %d keys exist", i, s.Digest().Keys)
+		t.Errorf("crash %d: the version vector covers everything, but only %d keys exist", i, s.Digest().Keys)
 	}
 	for _, f := range frames {
 		if err := s.Apply(t.Context(), copies(f.Records), f.Vector); err != nil {
@@ -182,7 +182,7 @@ func checkBulkCrashed(t *testing.T, i int, cfg Config, fs *vfs.MemFS, frames []F
 		}
 	}
 	if s.Digest().Keys != want {
-		t.Errorf("crash %d: %d keys after all was applied again", i, s.Digest().Keys)
+		t.Errorf("crash %d: %d keys after all frames were applied again", i, s.Digest().Keys)
 	}
 }
 
@@ -233,13 +233,13 @@ func TestBulkInterrupted(t *testing.T) {
 			}
 			stop()
 			if crashed == nil {
-				t.Fatal("no table was taken in")
+				t.Fatal("no table was ingested")
 			}
 			again := cfg
 			again.FS = crashed
 			s, _ = start(t, again)
 			if n := s.Digest().Keys; n > 0 || len(s.Vector()) > 0 {
-				t.Errorf("%d keys of an incomplete batch exist, %v is included", n, s.Vector())
+				t.Errorf("an incomplete batch left %d keys and version vector %v", n, s.Vector())
 			}
 			checkBulkCrashed(t, 0, cfg, crashed.CrashClone(vfs.CrashCloneCfg{}), frames, 0)
 		})

@@ -12,7 +12,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// clockOf returns a clock that can be set wrong while a store runs.
+// clockOf gives cfg a clock that the test can set while the store runs.
 func clockOf(cfg *Config) (set func(time.Time)) {
 	var ahead atomic.Int64
 	cfg.Now = func() time.Time { return time.Unix(0, time.Now().UnixNano()+ahead.Load()) }
@@ -35,7 +35,7 @@ func TestClockBeyondTheEnd(t *testing.T) {
 			t.Errorf("put in %d: %v", year, err)
 		}
 		if err := s.Apply(t.Context(), []*crdt.Record{remote("/registry/pods/c", "1", 1, time.Now())}, nil); !errors.Is(err, ErrClock) {
-			t.Errorf("changes of a peer in %d: %v", year, err)
+			t.Errorf("apply of a peer's changes in %d: got %v, want ErrClock", year, err)
 		}
 		if got := get(t, s, "/registry/pods/b", 0); got != "1" {
 			t.Errorf("read in %d: %s", year, got)
@@ -57,7 +57,7 @@ func TestClockBeyondTheEnd(t *testing.T) {
 		set(time.Now())
 		after := put(t, s, "/registry/pods/b", "3")
 		if gap := crdt.Revision(after).Time().Sub(crdt.Revision(before).Time()); gap < 0 || gap > time.Minute {
-			t.Errorf("revisions continued %v later", gap)
+			t.Errorf("revisions jumped by %v", gap)
 		}
 		stop()
 	}
@@ -77,10 +77,10 @@ func TestCeilingOfAWrongClock(t *testing.T) {
 		crashed.Dir = copyDir(t, cfg.Dir)
 		again, stopAgain := start(t, crashed)
 		if got := get(t, again, "/registry/pods/a", 0); got != "1" {
-			t.Errorf("%s: it has %s", name, got)
+			t.Errorf("%s: got value %s, want 1", name, got)
 		}
 		if gap := time.Until(crdt.Revision(put(t, again, "/registry/pods/a", "2")).Time()); gap.Abs() > time.Minute {
-			t.Errorf("%s: revisions go on %v from now", name, gap)
+			t.Errorf("%s: revisions continue %v from the current time", name, gap)
 		}
 		stopAgain()
 	}

@@ -34,12 +34,12 @@ func TestFill(t *testing.T) {
 	s.idle <- struct{}{}
 	<-done
 	if len(b.reqs) != 5 {
-		t.Errorf("a batch of %d, want 5", len(b.reqs))
+		t.Errorf("got a batch of %d requests, want 5", len(b.reqs))
 	}
 	next := &batch{}
 	s.idle <- struct{}{}
 	c.fill(next)
 	if len(next.reqs) != 0 {
-		t.Errorf("a batch of %d, want none", len(next.reqs))
+		t.Errorf("got a batch of %d requests, want none", len(next.reqs))
 	}
 }

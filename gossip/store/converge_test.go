@@ -17,7 +17,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// cluster is replicas that exchange changes step by step.
+// cluster is a set of replicas that exchange changes step by step.
 type cluster struct {
 	t        *testing.T
 	rng      *rand.Rand
@@ -52,7 +52,7 @@ func newCluster(t *testing.T, seed uint64, n int, change func(*Config)) *cluster
 	return c
 }
 
-// say notes a step for the case of failure.
+// say records a step in the trace that is logged on failure.
 func (c *cluster) say(format string, args ...any) {
 	c.trace = append(c.trace, fmt.Sprintf(format, args...))
 }
@@ -82,7 +82,7 @@ func (c *cluster) settle() {
 	n := len(c.trace)
 	for news := true; news; {
 		if news = false; len(c.trace) > n+10_000 {
-			c.t.Fatalf("there is no end of news:\n%s", strings.Join(c.trace[n+9_900:], "\n"))
+			c.t.Fatalf("the replicas never stop exchanging frames:\n%s", strings.Join(c.trace[n+9_900:], "\n"))
 		}
 		for _, r := range c.replicas {
 			for _, from := range c.replicas {
@@ -117,7 +117,7 @@ func (c *cluster) check() {
 			c.t.Fatalf("replica %d has digest %s, replica 0 has %s", r.id, r.s.Digest(), first.s.Digest())
 		}
 		if a, b := r.s.Vector(), first.s.Vector(); !a.Includes(b) || !b.Includes(a) {
-			c.t.Fatalf("replica %d includes %v, replica 0 %v", r.id, a, b)
+			c.t.Fatalf("replica %d has version vector %v, replica 0 has %v", r.id, a, b)
 		}
 		r.drain()
 		r.checkSeen()
@@ -126,7 +126,7 @@ func (c *cluster) check() {
 	c.checkAcked()
 }
 
-// checkSeen compares what the watcher saw with what is there.
+// checkSeen compares what the watcher saw with the store's content.
 func (r *replica) checkSeen() {
 	r.t.Helper()
 	res, err := r.s.Range(r.t.Context(), RangeRequest{Key: []byte{0}, End: []byte{0}})
@@ -135,11 +135,11 @@ func (r *replica) checkSeen() {
 	}
 	for _, kv := range res.KVs {
 		if saw := r.seen[string(kv.Key)]; !bytes.Equal(saw.Value, kv.Value) || saw.ModRevision != kv.ModRevision {
-			r.t.Fatalf("replica %d: watcher saw %+v, there is %+v", r.id, saw, kv)
+			r.t.Fatalf("replica %d: watcher saw %+v, the store has %+v", r.id, saw, kv)
 		}
 	}
 	if len(res.KVs) != len(r.seen) {
-		r.t.Fatalf("replica %d: watcher saw %d keys, there are %d", r.id, len(r.seen), len(res.KVs))
+		r.t.Fatalf("replica %d: watcher saw %d keys, the store has %d", r.id, len(r.seen), len(res.KVs))
 	}
 }
 
@@ -172,7 +172,7 @@ func (c *cluster) checkAcked() {
 	v := s.view.Load()
 	for _, w := range c.acked {
 		if !s.Vector().Covers(w.dot) {
-			c.t.Fatalf("write %s of %s is not included", w.dot, w.key)
+			c.t.Fatalf("the version vector does not cover write %s of %s", w.dot, w.key)
 		}
 		it, ok := v.items.Get(&item{key: []byte(w.key)})
 		if !ok {
@@ -188,7 +188,7 @@ func (c *cluster) checkAcked() {
 	}
 }
 
-// restart stops all replicas at once, and starts them anew.
+// restart restarts all replicas without replicating in between.
 func (c *cluster) restart() {
 	for _, r := range c.replicas {
 		r.restart()
@@ -259,7 +259,7 @@ func TestReplicasConverge(t *testing.T) {
 				put(t, r.s, fmt.Sprint("/registry/after/", r.id), "x")
 				r.compact()
 				c.say("%d has %s stable", r.id, c.vector(all))
-				eventually(t, "tombstones gone", func() bool { return countTombstonesOf(r.s, durable) == 0 })
+				eventually(t, "tombstones are removed", func() bool { return countTombstonesOf(r.s, durable) == 0 })
 			}
 			c.settle()
 			c.check()

@@ -14,8 +14,8 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// written is what one writer did: values in order, the last of which may not
-// have been acknowledged.
+// written records the last acknowledged value of each key. A writer's latest value may not
+// have been acknowledged yet.
 type written struct {
 	mu    sync.Mutex
 	acked map[string]string
@@ -70,7 +70,7 @@ func TestPowerLoss(t *testing.T) {
 	for i := range 25 {
 		n := int64(rng.IntN(400))
 		from := s.Revision()
-		eventually(t, "some writes", func() bool { return s.Revision() > from+n<<16 })
+		eventually(t, "more writes are committed", func() bool { return s.Revision() > from+n<<16 })
 		ahead.Store(rng.Int64N(int64(time.Duration(i+1) * time.Minute)))
 		acked := w.snapshot()
 		rev, seq := s.fed.Load().rev, s.durableSeq()
@@ -133,7 +133,7 @@ func checkCrashed(t *testing.T, i int, cfg Config, fs *vfs.MemFS, acked map[stri
 	}
 }
 
-// TestCrashLoop crashes again and again; revisions must not run away from the
+// TestCrashLoop crashes the store repeatedly. Revisions must not drift far ahead of the
 // wall clock.
 func TestCrashLoop(t *testing.T) {
 	fs := vfs.NewCrashableMem()
@@ -154,7 +154,7 @@ func TestCrashLoop(t *testing.T) {
 	s, _ := start(t, cfg)
 	ahead := time.Until(crdt.Revision(s.Revision()).Time())
 	if limit := 2 * aheadReserve; ahead > limit {
-		t.Errorf("revisions are %v ahead after 50 crashes, at most %v is fine", ahead, limit)
+		t.Errorf("revisions are %v ahead after 50 crashes, want at most %v", ahead, limit)
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// copyDir copies the files of a store at rest, as a kill leaves them.
+// copyDir copies the files of an idle store, as killing the process would leave them.
 func copyDir(t *testing.T, from string) string {
 	t.Helper()
 	to := t.TempDir()
@@ -122,7 +122,7 @@ func checkDamaged(t *testing.T, cfg Config, n int, files []string) {
 			t.Errorf("error is not one line that names the directory: %v", err)
 		}
 		if _, again := Open(cfg); !errors.Is(again, ErrDamaged) {
-			t.Errorf("second try: %v, after %v", again, err)
+			t.Errorf("second Open: got %v, want ErrDamaged like the first: %v", again, err)
 		}
 		now := storeFiles(t, cfg.Dir)
 		for _, file := range files {
@@ -149,6 +149,6 @@ func checkDamaged(t *testing.T, cfg Config, n int, files []string) {
 		}
 	}
 	if lost > 0 {
-		t.Errorf("%d of %d keys were lost without a word", lost, n)
+		t.Errorf("%d of %d keys were lost without an error", lost, n)
 	}
 }

@@ -96,7 +96,7 @@ func eventually(t *testing.T, what string, cond func() bool) {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }
@@ -177,7 +177,7 @@ func TestDiskFull(t *testing.T) {
 	room(uint64(cfg.MinFreeBytes))
 	put(t, s, "/registry/pods/a", "3")
 	if got := get(t, s, "/registry/pods/a", 0); got != "3" {
-		t.Errorf("read with room again: %s", got)
+		t.Errorf("read after space was freed: got %s, want 3", got)
 	}
 }
 
@@ -202,7 +202,7 @@ func TestBallast(t *testing.T) {
 	})
 	put(t, s, "/registry/pods/a", "in the room of the ballast")
 	if _, err := mem.Stat(ballast); err == nil {
-		t.Error("the ballast is still there")
+		t.Error("the ballast was not removed")
 	}
 	room(uint64(cfg.MinFreeBytes))
 	if err := tryPut(t, s, "/registry/pods/a", "2"); !errors.Is(err, ErrNoSpace) {
@@ -212,7 +212,7 @@ func TestBallast(t *testing.T) {
 	room(uint64(cfg.MinFreeBytes + cfg.BallastBytes))
 	put(t, s, "/registry/pods/a", "3")
 	if _, err := mem.Stat(ballast); err != nil {
-		t.Errorf("the ballast is not back: %v", err)
+		t.Errorf("the ballast was not recreated: %v", err)
 	}
 	stop()
 	s, _ = start(t, cfg)
@@ -274,8 +274,8 @@ func TestLocked(t *testing.T) {
 	start(t, cfg)
 }
 
-// TestEventsAreBounded: Events that pile up push the oldest out, and watchers
-// see them go.
+// TestEventsAreBounded: when Events exceed their limit, the oldest are evicted, and watchers
+// see the deletes.
 func TestEventsAreBounded(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.FS = vfs.NewMem()
@@ -324,6 +324,6 @@ func TestEventsAreBounded(t *testing.T) {
 	}
 	stop()
 	if c := s.committer; len(c.events.order) > 3*len(there)+1100 {
-		t.Errorf("%d puts are remembered for %d events", len(c.events.order), len(there))
+		t.Errorf("%d puts are tracked for %d events", len(c.events.order), len(there))
 	}
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/mootkube/moot/gossip/term"
 )
 
-// copier keeps one store a copy of another's history.
+// copier copies one store's history to another store.
 type copier struct {
 	t    *testing.T
 	from *Store
@@ -27,7 +27,7 @@ type copier struct {
 	copy *Copy
 }
 
-// follow makes the store to follow the store from, which leads term id.
+// follow makes to a follower of from, the leader of term id.
 func follow(t *testing.T, from, to *Store, id term.ID) *copier {
 	t.Helper()
 	feed, err := from.Feed(to.Position())
@@ -72,7 +72,7 @@ func (c *copier) pull() {
 	}
 }
 
-// lead opens a term on s.
+// lead makes s the leader of term id.
 func lead(t *testing.T, s *Store, id term.ID, others ...*Store) {
 	t.Helper()
 	after := int64(0)
@@ -89,7 +89,7 @@ func lead(t *testing.T, s *Store, id term.ID, others ...*Store) {
 
 func member(t *testing.T, number int) *Store {
 	cfg := testConfig(t)
-	cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(number), 0, vfs.NewMem() //nolint:gosec // a test's
+	cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(number), 0, vfs.NewMem() //nolint:gosec // small test value
 	s, _ := start(t, cfg)
 	return s
 }
@@ -154,7 +154,7 @@ func TestFollowerHasTheLeadersHistory(t *testing.T) {
 	one := term.ID{Number: 1, Leader: 1}
 	lead(t, a, one, b)
 	if _, err := a.Feed(b.Position()); !errors.Is(err, ErrDiverged) {
-		t.Fatalf("a replica may follow before all that it has is taken over: %v", err)
+		t.Fatalf("a replica may follow before the leader has merged its changes: got %v, want ErrDiverged", err)
 	}
 	tail, err := b.Tail(t.Context(), a.Vector())
 	if err != nil {
@@ -182,7 +182,7 @@ func TestFollowerHasTheLeadersHistory(t *testing.T) {
 		t.Errorf("an unreplicated write is visible: %s", got)
 	}
 	if _, err := b.Txn(t.Context(), Txn{Then: []Op{{Kind: OpPut, Key: []byte("/k"), Value: []byte("v")}}}); !errors.Is(err, ErrFollower) {
-		t.Errorf("a follower takes a write: %v", err)
+		t.Errorf("write on a follower: got %v, want ErrFollower", err)
 	}
 	c.pull()
 	if err := <-done; err != nil {
@@ -218,7 +218,7 @@ func TestLeaderChanges(t *testing.T) {
 	lead(t, b, two, a, c)
 	bc := follow(t, b, c, two)
 	if bc.feed.Start().Snapshot {
-		t.Error("a follower that is up to date has to start over")
+		t.Error("an up-to-date follower is sent a snapshot")
 	}
 	bc.pull()
 	done = unanswered(t, b, "/registry/pods/next", "1")
@@ -288,7 +288,7 @@ func TestPartialSnapshot(t *testing.T) {
 		c := follow(t, a, b, term.ID{Number: 1, Leader: 1})
 		seg, err := c.feed.Next(t.Context())
 		if err != nil || seg.Revision != 0 {
-			t.Fatalf("the first part is the whole: %d records, %v", len(seg.Records), err)
+			t.Fatalf("want a partial first segment, got %d records, %v", len(seg.Records), err)
 		}
 		if err := c.copy.Append(t.Context(), seg); err != nil {
 			t.Fatal(err)
@@ -340,7 +340,7 @@ func TestSnapshotFromTwoLeaders(t *testing.T) {
 	ab = follow(t, a, b, one)
 	seg, err := ab.feed.Next(t.Context())
 	if err != nil || seg.Revision != 0 {
-		t.Fatalf("the first part is the whole: %d records, %v", len(seg.Records), err)
+		t.Fatalf("want a partial first segment, got %d records, %v", len(seg.Records), err)
 	}
 	if err := ab.copy.Append(t.Context(), seg); err != nil {
 		t.Fatal(err)
@@ -351,7 +351,7 @@ func TestSnapshotFromTwoLeaders(t *testing.T) {
 }
 
 // TestLeaseOutlivesLeaders: a lease that one leader granted and another keeps alive does
-// not end when the first leads again.
+// not expire when the first leads again.
 func TestLeaseOutlivesLeaders(t *testing.T) {
 	now := time.Now()
 	var mu sync.Mutex
@@ -419,7 +419,7 @@ func TestHistoryOfLowerRevisions(t *testing.T) {
 			t.Errorf("read %s", got)
 		}
 	case <-ctx.Done():
-		t.Fatal("nobody can read from it")
+		t.Fatal("the read from the follower timed out")
 	}
 }
 
@@ -443,7 +443,7 @@ func TestCompactedBeforeTheFork(t *testing.T) {
 	}
 	had := b.Vector()
 	put(t, a, "/registry/pods/busy", "y")
-	if err := a.Apply(t.Context(), nil, had); err != nil { // as if what b changed had been lost on the way
+	if err := a.Apply(t.Context(), nil, had); err != nil { // as if b's changes had been lost in transit
 		t.Fatal(err)
 	}
 	lead(t, a, three, b)

@@ -19,13 +19,13 @@ func TestRemembered(t *testing.T) {
 		}
 	}
 	if got := a.TombstoneVector(key); got != nil {
-		t.Errorf("of a key never seen: %v", got)
+		t.Errorf("tombstone vector of an unknown key: got %v, want nil", got)
 	}
 	var past []crdt.Vector
 	for range 3 {
 		write(Op{Kind: OpPut, Key: key, Value: []byte("a")})
 		if got := a.TombstoneVector(key); got != nil {
-			t.Errorf("of a key that has a value: %v", got)
+			t.Errorf("tombstone vector of a live key: got %v, want nil", got)
 		}
 		write(Op{Kind: OpDelete, Key: key})
 		a.SetStable(a.Vector()) // as with no peers
@@ -33,7 +33,7 @@ func TestRemembered(t *testing.T) {
 	}
 	for i, v := range past {
 		if len(v) == 0 || i > 0 && past[i-1].Includes(v) {
-			t.Errorf("after delete %d: %v", i, past)
+			t.Errorf("the tombstone vector did not advance after delete %d: %v", i, past)
 		}
 	}
 	tail, err := a.Tail(t.Context(), nil)
@@ -49,6 +49,6 @@ func TestRemembered(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := b.TombstoneVector(key); string(got.Append(nil)) != string(past[2].Append(nil)) {
-		t.Errorf("a peer remembers %v, want %v", got, past[2])
+		t.Errorf("the peer's tombstone vector is %v, want %v", got, past[2])
 	}
 }

@@ -50,7 +50,7 @@ func TestOpenFormat2(t *testing.T) {
 		t.Errorf("the deleted key is back: %s", got)
 	}
 	if got := get(t, s, "/registry/leases/kube-system/controller", 0); got == "<none>" {
-		t.Error("nobody holds the lease any more")
+		t.Error("the Lease was lost")
 	}
 
 	other, _ := pair(t, func(c *Config) { c.Now = cfg.Now })
@@ -68,6 +68,6 @@ func TestOpenFormat2(t *testing.T) {
 		}
 	}
 	if got := other.s.Digest(); got != s.Digest() {
-		t.Errorf("a replica that was filled has the digest %s, want %s", got, s.Digest())
+		t.Errorf("the bootstrapped replica has digest %s, want %s", got, s.Digest())
 	}
 }

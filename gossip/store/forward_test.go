@@ -38,13 +38,13 @@ func TestOverdueLeader(t *testing.T) {
 	before := s.Position().Revision
 	_, err = s.Local().Txn(t.Context(), put)
 	if revoked := s.Local().Revoke(t.Context(), l.ID); !errors.Is(err, ErrFollower) || !errors.Is(revoked, ErrFollower) {
-		t.Errorf("a write: %v; the end of a lease: %v", err, revoked)
+		t.Errorf("write: got %v; lease revocation: got %v; want ErrFollower for both", err, revoked)
 	}
 	if now := s.Position().Revision; now != before {
-		t.Errorf("it advanced from revision %d to %d", before, now)
+		t.Errorf("the store advanced from revision %d to %d", before, now)
 	}
 	others.valid.Store(true)
 	if _, err := s.Local().Txn(t.Context(), put); err != nil {
-		t.Errorf("after contact with the others: %v", err)
+		t.Errorf("write with a valid leader lease again: %v", err)
 	}
 }

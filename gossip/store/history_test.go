@@ -60,7 +60,7 @@ func (h *history) span() (key, end []byte) {
 	}
 }
 
-// revision returns 0, a revision that happened or one near it.
+// revision returns 0, an issued revision or one near it.
 func (h *history) revision() int64 {
 	if len(h.m.changes) == 0 || h.rng.IntN(3) == 0 {
 		return 0
@@ -168,7 +168,7 @@ func (h *history) runWatch() {
 		got = got[1:]
 	}
 	if len(got) > 0 {
-		h.t.Fatalf("watch from %d has %+v too many", from, got)
+		h.t.Fatalf("watch from %d has unexpected events %+v", from, got)
 	}
 }
 
@@ -249,7 +249,7 @@ func (h *history) step() {
 	}
 }
 
-// TestRandomHistories runs the store beside the model. MOOT_SEED repeats one
+// TestRandomHistories compares the store with the model. MOOT_SEED repeats one
 // history, MOOT_HISTORIES runs that many new ones.
 func TestRandomHistories(t *testing.T) {
 	histories, from := 40, uint64(1)

@@ -94,7 +94,7 @@ func (h *history) runTxn() {
 	}
 	if h.missing(ops) {
 		if !errors.Is(err, ErrKeyNotFound) {
-			h.t.Fatalf("keep of an absent key: got %v", err)
+			h.t.Fatalf("IgnoreValue or IgnoreLease on a missing key: got %v, want ErrKeyNotFound", err)
 		}
 		return
 	}
@@ -144,7 +144,7 @@ func (h *history) applyModel(op Op) OpResult {
 	return res
 }
 
-// checkResult compares the outcome of an operation, but for revisions that the
+// checkResult compares the outcome of an operation, except for revisions that the
 // model did not know yet.
 func (h *history) checkResult(op Op, got, want OpResult, first int) {
 	h.t.Helper()
@@ -167,7 +167,7 @@ func (h *history) checkResult(op Op, got, want OpResult, first int) {
 	}
 }
 
-// learn reads the revisions of the changes from first on from a watch, and checks its events.
+// learn reads from a watch the revisions of the changes from index first on, and checks the events.
 func (h *history) learn(first int, rev int64) {
 	h.t.Helper()
 	for i := first; i < len(h.m.changes); {

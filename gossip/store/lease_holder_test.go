@@ -14,13 +14,13 @@ import (
 
 const lockKey = "/registry/leases/x/lock"
 
-// lockOf is a Lease as the API server stores it, renewed for the n-th time.
+// lockOf returns a Lease as the API server stores it, renewed for the n-th time.
 func lockOf(holder string, n int) string {
 	return fmt.Sprintf(`{"apiVersion":"coordination.k8s.io/v1","kind":"Lease","metadata":{"uid":"1","managedFields":[{"time":"%d"}]},`+
 		`"spec":{"holderIdentity":%q,"leaseTransitions":1,"renewTime":"%[1]d"}}`, n, holder)
 }
 
-// onDisk counts the Leases that the disk of a closed store has.
+// onDisk counts the Leases on the disk of a closed store.
 func onDisk(t *testing.T, cfg Config) int {
 	t.Helper()
 	s, err := Open(cfg)
@@ -46,7 +46,7 @@ func TestHolderOutlivesTheDaemon(t *testing.T) {
 		bytes := fs.bytes.Load()
 		put(t, s, lockKey, lockOf(holder, 100*i))
 		if fs.bytes.Load() == bytes {
-			t.Errorf("that %s holds the lease is not on disk", holder)
+			t.Errorf("lease holder %s was not written to disk", holder)
 		}
 		bytes = fs.bytes.Load()
 		for n := range 50 {
@@ -65,7 +65,7 @@ func TestHolderOutlivesTheDaemon(t *testing.T) {
 		t.Fatalf("after a restart: %+v, %v", res, err)
 	}
 	if kv := res.KVs[0]; string(kv.Value) != lockOf("two", 100) || kv.ModRevision <= last || kv.Version != 1 {
-		t.Errorf("after a restart, whose revisions come after %d: %+v", last, kv)
+		t.Errorf("after a restart, want the last persisted Lease at a revision above %d, got %+v", last, kv)
 	}
 	bytes := fs.bytes.Load()
 	put(t, s, lockKey, lockOf("two", 200))
@@ -77,13 +77,13 @@ func TestHolderOutlivesTheDaemon(t *testing.T) {
 
 	s, stop = start(t, cfg)
 	if got := get(t, s, lockKey, 0); got != "<none>" {
-		t.Errorf("deleted before a restart: %s", got)
+		t.Errorf("a Lease that was deleted before the restart is back: %s", got)
 	}
 	put(t, s, lockKey, lockOf("three", 0))
 	put(t, s, lockKey, "no Lease")
 	stop()
 	if n := onDisk(t, cfg); n != 0 {
-		t.Errorf("%d leases are on disk, of none", n)
+		t.Errorf("%d leases are on disk, want none", n)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestDeletedLeaseStaysDeleted(t *testing.T) {
 	a.restart()
 	b.restart()
 	if got := get(t, a.s, lockKey, 0); got != lockOf("one", 0) {
-		t.Fatalf("the one that knows nothing of the delete has %s", got)
+		t.Fatalf("the replica that missed the delete has %s", got)
 	}
 	a.settle()
 	a.check()
@@ -143,7 +143,7 @@ func TestTailsResumeAfterAllWereDown(t *testing.T) {
 		b.hangUp(a)
 	}
 	if !b.s.Vector().Includes(a.s.Vector()) {
-		t.Error("not all has come, a frame a connection")
+		t.Error("the peer did not catch up with one frame per connection")
 	}
 }
 
@@ -215,7 +215,7 @@ func TestLeasesAfterLongDowntime(t *testing.T) {
 		cfg.FS = vfs.NewMem()
 		s, stop := start(t, cfg)
 		put(t, s, lockKey, lockOf("one", 0))
-		ahead.Add(int64(100 * time.Hour)) // it runs, and has no reason to write
+		ahead.Add(int64(100 * time.Hour)) // the store keeps running without writing
 		stop()
 		ahead.Add(int64(what))
 		s, stop = start(t, cfg)

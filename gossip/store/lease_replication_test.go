@@ -10,13 +10,13 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// couple is two stores in a bubble; the first one's changes reach the second
+// couple is two stores in a synctest bubble. The first store's changes reach the second
 // when exchange is called.
 type couple struct {
 	t        *testing.T
 	a, b     *Store
 	tail     *Tail
-	fs       *watchedFS // of the second
+	fs       *watchedFS // the second store's disk
 	stopA    func()
 	stopB    func()
 	restartB func()
@@ -84,19 +84,19 @@ func TestLeaseOutlivesItsNode(t *testing.T) {
 		}
 		c.exchange()
 		if st, err := c.b.TimeToLive(5, true); err != nil || len(st.Keys) != 2 {
-			t.Errorf("the lease elsewhere: %+v, %v", st, err)
+			t.Errorf("lease on the other store: got %+v, %v, want 2 keys", st, err)
 		}
 		c.stopA()
 		pass(59 * time.Second)
 		for _, key := range []string{"/registry/events/a", "/registry/x/a"} {
 			if got := get(t, c.b, key, 0); got != "v" {
-				t.Errorf("kept alive, %s is %s", key, got)
+				t.Errorf("before the renewed lease expired, %s is %s", key, got)
 			}
 		}
 		pass(15 * time.Second)
 		for _, key := range []string{"/registry/events/a", "/registry/x/a"} {
 			if got := get(t, c.b, key, 0); got != "<none>" {
-				t.Errorf("run out, %s is %s", key, got)
+				t.Errorf("after the lease expired, %s is %s", key, got)
 			}
 		}
 		if ids := c.b.Leases(); len(ids) != 0 {
@@ -129,7 +129,7 @@ func TestLeaseOfAClockBehind(t *testing.T) {
 		c.stopA()
 		pass(15 * time.Second)
 		if got := get(t, c.b, "/registry/x/a", 0); got != "<none>" {
-			t.Errorf("run out, the key is %s", got)
+			t.Errorf("after the lease expired, the key is %s", got)
 		}
 		c.stopB()
 	})
@@ -150,19 +150,19 @@ func TestLeaseEndsWhereItBegan(t *testing.T) {
 		pass(11 * time.Second)
 		c.exchange()
 		if got := get(t, c.b, "/registry/x/a", 0); got != "<none>" {
-			t.Errorf("the key is %s", got)
+			t.Errorf("after the lease expired, the key is %s", got)
 		}
 		own, _ := c.b.origins()
 		pass(time.Minute)
 		if n := c.b.Vector()[own]; n != 0 {
-			t.Errorf("it deleted again, as change %d", n)
+			t.Errorf("the second store deleted the key again, as change %d", n)
 		}
 		c.stopA()
 		c.stopB()
 	})
 }
 
-// TestIdlePeersWriteNothing: renewals go from node to node and touch no disk.
+// TestIdlePeersWriteNothing: renewals replicate without any disk write.
 func TestIdlePeersWriteNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCouple(t)

@@ -13,7 +13,7 @@ import (
 // startBubble runs a store inside a synctest bubble.
 func startBubble(t *testing.T, cfg Config) (s *Store, stop func()) {
 	t.Helper()
-	began := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC) // every bubble's time does
+	began := time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC) // the start time of every bubble
 	cfg.Uptime = func() time.Duration { return time.Since(began) }
 	s, err := Open(cfg)
 	if err != nil {
@@ -36,7 +36,7 @@ func putLeased(t *testing.T, s *Store, key string, lease int64) error {
 	return err
 }
 
-// pass lets time go by.
+// pass advances the bubble's time by d.
 func pass(d time.Duration) {
 	<-time.After(d)
 	synctest.Wait()
@@ -74,7 +74,7 @@ func TestLeaseExpires(t *testing.T) {
 		}
 		pass(9 * time.Second)
 		if got := get(t, s, "/registry/pods/a", 0); got != "v" {
-			t.Errorf("kept alive, the key is %s", got)
+			t.Errorf("before the renewed lease expired, the key is %s", got)
 		}
 		before := s.Revision()
 		pass(2 * time.Second)
@@ -82,17 +82,17 @@ func TestLeaseExpires(t *testing.T) {
 			"/registry/events/a": "<none>", "/registry/pods/a": "<none>", "/registry/pods/moved": "off the lease",
 		} {
 			if got := get(t, s, key, 0); got != want {
-				t.Errorf("%s is %s after the lease ran out, want %s", key, got, want)
+				t.Errorf("%s is %s after the lease expired, want %s", key, got, want)
 			}
 		}
 		if got := get(t, s, "/registry/pods/a", before); got != "v" {
-			t.Errorf("the past of a leased key is %s", got)
+			t.Errorf("at a revision before the expiry, the leased key is %s", got)
 		}
 		if _, err := s.KeepAlive(5); !errors.Is(err, ErrLeaseNotFound) {
-			t.Errorf("keep alive of an ended lease: %v", err)
+			t.Errorf("keep alive of an expired lease: %v", err)
 		}
 		if err := s.Revoke(t.Context(), 5); !errors.Is(err, ErrLeaseNotFound) {
-			t.Errorf("revoke of an ended lease: %v", err)
+			t.Errorf("revoke of an expired lease: %v", err)
 		}
 	})
 }
@@ -120,7 +120,7 @@ func TestLeaseSurvivesRestart(t *testing.T) {
 		s, stop = startBubble(t, cfg)
 		defer stop()
 		if ids := s.Leases(); len(ids) != 1 || ids[0] != 5 {
-			t.Errorf("leases %v after a restart, want 5 alone", ids)
+			t.Errorf("leases %v after a restart, want only 5", ids)
 		}
 		pass(9 * time.Second)
 		if got := get(t, s, "/registry/pods/a", 0); got != "v" {
@@ -128,12 +128,12 @@ func TestLeaseSurvivesRestart(t *testing.T) {
 		}
 		pass(2 * time.Second)
 		if got := get(t, s, "/registry/pods/a", 0); got != "<none>" {
-			t.Errorf("the lease did not run out: %s", got)
+			t.Errorf("the lease did not expire: %s", got)
 		}
 	})
 }
 
-// TestIdleWritesNothing: an idle cluster renews leases; the disk stays still.
+// TestIdleWritesNothing: an idle cluster renews leases without writing them to disk.
 func TestIdleWritesNothing(t *testing.T) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {

@@ -37,9 +37,9 @@ func TestStashIsMergedBack(t *testing.T) {
 	}
 	for range 2 {
 		s, stop := start(t, cfg)
-		eventually(t, "the stashed changes", func() bool { return countKeys(t, s, "/registry/x/") == 4 })
+		eventually(t, "the stashed changes are merged", func() bool { return countKeys(t, s, "/registry/x/") == 4 })
 		if v := s.Vector(); v[alone] != 4 || v[other] != 0 {
-			t.Errorf("it includes %v, and not more than what is there", v)
+			t.Errorf("version vector is %v, want it to cover exactly the stashed changes", v)
 		}
 		stop()
 	}

@@ -24,7 +24,7 @@ func TestLostWriteKeepsVersion(t *testing.T) {
 	failed.Confirm(first, 1<<62)
 	put(t, failed, key, object(`"a":"0"`))
 	follow(t, failed, next, first).pull()
-	put(t, failed, key, object(`"a":"1"`)) // nobody copies it
+	put(t, failed, key, object(`"a":"1"`)) // not replicated
 
 	second := term.ID{Number: 2, Leader: 2}
 	if err := next.Promise(t.Context(), second); err != nil {
@@ -51,6 +51,6 @@ func TestLostWriteKeepsVersion(t *testing.T) {
 	put(t, failed, key, object(`"a":"1","b":"1"`))
 	m.merge(failed, next)
 	if got := get(t, next, key, 0); !strings.Contains(got, `"spec":{"b":"1"}`) {
-		t.Errorf("in the end it is %s", got)
+		t.Errorf("the final object is %s, want only field b in its spec", got)
 	}
 }

@@ -34,7 +34,7 @@ func meet(t *testing.T, rnd *rand.Rand) {
 	m := &meeting{t: t, rnd: rnd, wrote: map[string]bool{}}
 	for i := range 3 {
 		cfg := testConfig(t)
-		cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(i+1), 0, vfs.NewMem() //nolint:gosec // a test's
+		cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(i+1), 0, vfs.NewMem() //nolint:gosec // small test value
 		if rnd.IntN(2) == 0 {
 			cfg.HistoryEntries = 20 // so that some need a snapshot
 		}
@@ -70,7 +70,7 @@ func meet(t *testing.T, rnd *rand.Rand) {
 	}
 	for key := range maps.Keys(have) {
 		if key[:4] == "/k/d" {
-			t.Errorf("%s was deleted by the one who wrote it, and is back", key)
+			t.Errorf("%s was deleted by its writer, but is back", key)
 		}
 	}
 }
@@ -143,7 +143,7 @@ func (m *meeting) merge(from, to *Store) {
 	if err := to.Apply(m.t.Context(), frame.Records, frame.Vector); err != nil {
 		m.t.Fatal(err)
 	}
-	for more := to.Changed(); !to.Vector().Includes(frame.Vector); more = to.Changed() { // peers wait for the disk alone
+	for more := to.Changed(); !to.Vector().Includes(frame.Vector); more = to.Changed() { // peers only wait for the disk
 		<-more
 	}
 }

@@ -85,8 +85,8 @@ func modelRelated(r Relation, order int) bool {
 	return map[Relation]bool{Equal: order == 0, NotEqual: order != 0, Less: order < 0, Greater: order > 0}[r]
 }
 
-// put adds a put whose revision is not known yet; deletes likewise. Revisions
-// are provisional, above all real ones, until the store has said which.
+// put adds a put whose revision is not known yet, as delete does. Revisions
+// are provisional, above all real ones, until the store reports the real one.
 func (m *model) put(key, value []byte, lease int64) {
 	c := modelChange{kv: KeyValue{Key: key, Value: value, Lease: lease, Version: 1}}
 	c.kv.ModRevision = newest - 1<<20 + int64(len(m.changes))

@@ -37,6 +37,6 @@ func TestRestoredLeaderSkipsLostDots(t *testing.T) {
 	put(t, a, "/registry/pods/after", "1")
 	it, _ := a.view.Load().items.Get(&item{key: []byte("/registry/pods/after")})
 	if dot := it.newest().dot; had.Covers(dot) {
-		t.Errorf("the change %s is the name of a lost one: the other includes %s", dot, crdt.Dot{Origin: dot.Origin, Seq: had[dot.Origin]})
+		t.Errorf("change %s reuses the dot of a lost change: the other replica covers %s", dot, crdt.Dot{Origin: dot.Origin, Seq: had[dot.Origin]})
 	}
 }

@@ -23,7 +23,7 @@ func TestOrigin(t *testing.T) {
 	stop()
 	s, stop = start(t, cfg)
 	if s.Origin() != first {
-		t.Error("a restart begins a new origin")
+		t.Error("a restart changed the origin")
 	}
 	stop()
 
@@ -34,11 +34,11 @@ func TestOrigin(t *testing.T) {
 		t.Error("a copy keeps the same origin")
 	}
 	if v := s.Vector(); !v.Includes(vector) {
-		t.Errorf("a copy includes %v, want %v", v, vector)
+		t.Errorf("a copy has version vector %v, want %v", v, vector)
 	}
 	put(t, s, "/registry/x", "2")
 	if v := s.Vector(); v[first] != vector[first] || v[s.Origin()] <= vector[first] {
-		t.Errorf("a copy that wrote includes %v", v)
+		t.Errorf("after a write, the copy has version vector %v, want only its new origin to advance", v)
 	}
 	stop()
 
@@ -48,14 +48,14 @@ func TestOrigin(t *testing.T) {
 	s, stop = start(t, cfg)
 	second := s.Origin()
 	if second == first {
-		t.Error("no new origin")
+		t.Error("the origin did not change after its file was removed")
 	}
 	stop()
 	given := cfg
 	given.Fingerprint = "another machine"
 	s, _ = start(t, given)
 	if s.Origin() == second {
-		t.Error("another fingerprint is the same origin")
+		t.Error("the origin did not change with the fingerprint")
 	}
 }
 
@@ -71,13 +71,13 @@ func TestRolledBack(t *testing.T) {
 	}
 	put(t, a.s, "/registry/z", "2")
 	if a.s.Origin() == own {
-		t.Fatal("the origin is the same")
+		t.Fatal("the origin did not change")
 	}
 	if got := get(t, a.s, "/registry/y", 0); got != "lost here" {
 		t.Errorf("the peer's key is %s", got)
 	}
 	if v := a.s.Vector(); v[own] != 1<<40 || v[a.s.Origin()] == 0 {
-		t.Errorf("vector %v", v)
+		t.Errorf("version vector %v does not cover both origins", v)
 	}
 	a.stop()
 	a.open()
@@ -126,7 +126,7 @@ func TestRestoredDisk(t *testing.T) {
 				a.reopen(false)
 				put(t, a.s, "/registry/x/after", "x")
 				if got := a.s.Origin(); got != second {
-					t.Errorf("origin %s, though all were asked, want %s", got, second)
+					t.Errorf("origin is %s after KeepOrigin, want %s", got, second)
 				}
 			})
 		}
@@ -165,7 +165,7 @@ func TestCopiedBackInPlace(t *testing.T) {
 	s, _ = start(t, cfg)
 	put(t, s, "/registry/x/new", "x")
 	if s.Origin() == own {
-		t.Errorf("another change has the dot %s.%d", own, s.Vector()[own])
+		t.Errorf("a new change reuses the dot %s.%d", own, s.Vector()[own])
 	}
 }
 
@@ -227,7 +227,7 @@ func TestConvergeWithRestoredDisks(t *testing.T) {
 			c.check()
 			for _, r := range c.replicas {
 				if len(r.s.Uncovered()) > 0 {
-					t.Errorf("replica %d has %v beyond its version vector", r.id, r.s.Uncovered())
+					t.Errorf("replica %d has changes %v that its version vector does not cover", r.id, r.s.Uncovered())
 				}
 			}
 		})

@@ -14,8 +14,8 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// replica is one store of a test's cluster, what its watchers saw and its tails
-// of the others.
+// replica is one store of a test cluster, with the state that its watcher saw and its tails
+// of the other replicas.
 type replica struct {
 	*cluster
 	id    int
@@ -25,7 +25,7 @@ type replica struct {
 	stop  func()
 	watch *Watcher
 	seen  map[string]KeyValue // by the watcher
-	tails []*Tail             // this replica's of each other
+	tails []*Tail             // by ID of the replica that is tailed
 }
 
 // origins returns the store's origins for durable and for memory-only changes.
@@ -44,7 +44,7 @@ func (r *replica) open() {
 	r.follow()
 }
 
-// follow begins a watch of everything from what is there now.
+// follow lists all keys and watches them from the current revision.
 func (r *replica) follow() {
 	r.t.Helper()
 	res, err := r.s.Range(r.t.Context(), RangeRequest{Key: []byte{0}, End: []byte{0}})
@@ -67,7 +67,7 @@ func (r *replica) drain() {
 	for {
 		b, ok := <-r.watch.Events()
 		if !ok && errors.Is(r.watch.Err(), ErrCompacted) {
-			r.follow() // it was behind when the marker of forgotten deletes raised the floor
+			r.follow() // the watcher was behind when the forgotten-deletes marker raised the compaction floor
 			return
 		}
 		if !ok {
@@ -88,14 +88,14 @@ func (r *replica) see(e Event) {
 	was, there := r.seen[key]
 	switch {
 	case e.Type == EventDelete && !there:
-		r.t.Fatalf("replica %d: %s was deleted, but is not there", r.id, key)
+		r.t.Fatalf("replica %d: delete event for %s, which does not exist", r.id, key)
 	case e.Type == EventDelete:
 		delete(r.seen, key)
 		return
 	case !there && (e.KV.Version != 1 || e.KV.CreateRevision != e.KV.ModRevision):
-		r.t.Fatalf("replica %d: %s begins with %+v", r.id, key, e.KV)
+		r.t.Fatalf("replica %d: the first event for %s is not a create: %+v", r.id, key, e.KV)
 	case there && (e.KV.Version != was.Version+1 || e.KV.CreateRevision != was.CreateRevision || e.KV.ModRevision <= was.ModRevision):
-		r.t.Fatalf("replica %d: %s goes from %+v to %+v", r.id, key, was, e.KV)
+		r.t.Fatalf("replica %d: %s changed inconsistently from %+v to %+v", r.id, key, was, e.KV)
 	case there && uidOf(was.Value) != uidOf(e.KV.Value):
 		r.t.Fatalf("replica %d: %s changed its UID from %s to %s", r.id, key, was.Value, e.KV.Value)
 	case e.Prev != nil && (!there || !bytes.Equal(e.Prev.Value, was.Value)): // nil once compacted
@@ -139,7 +139,7 @@ func (r *replica) pull(from *replica) bool {
 	r.t.Helper()
 	f, _, err := r.tail(from).poll()
 	if err != nil {
-		r.t.Fatalf("frame of %d for %d: %v", from.id, r.id, err)
+		r.t.Fatalf("frame from %d for %d: %v", from.id, r.id, err)
 	}
 	if f.Vector == nil && !f.PartialSnapshot {
 		return false
@@ -149,12 +149,12 @@ func (r *replica) pull(from *replica) bool {
 		r.t.Fatalf("apply of %d's frame at %d: %v", from.id, r.id, err)
 	}
 	if f.Vector != nil && !r.s.Vector().Includes(f.Vector) {
-		r.t.Fatalf("replica %d includes %v after a frame up to %v", r.id, r.s.Vector(), f.Vector)
+		r.t.Fatalf("replica %d has version vector %v after a frame up to %v", r.id, r.s.Vector(), f.Vector)
 	}
 	return true
 }
 
-// onWire returns the records as another process gets them.
+// onWire encodes and decodes the records, as sending them to another process does.
 func onWire(t *testing.T, records []*crdt.Record) []*crdt.Record {
 	t.Helper()
 	var out []*crdt.Record
@@ -266,7 +266,7 @@ func (r *replica) restart() {
 	}
 	r.open()
 	if now := r.s.Vector(); !now.Includes(before) || !before.Includes(now) {
-		r.t.Fatalf("replica %d includes %v after a restart, was %v", r.id, now, before)
+		r.t.Fatalf("replica %d has version vector %v after a restart, had %v", r.id, now, before)
 	}
 	if now := r.locks(); !reflect.DeepEqual(now, locks) {
 		r.t.Fatalf("replica %d has the leases %v after a restart, had %v", r.id, now, locks)

@@ -47,7 +47,7 @@ func TestCeiling(t *testing.T) {
 		t.Error("covers is wrong")
 	}
 	if c.low(rev(0), 5000-sequenceReserve/2, testEpoch, time.Hour) {
-		t.Error("half the sequences left is low")
+		t.Error("low is true with half of the sequence numbers left")
 	}
 }
 
@@ -57,7 +57,7 @@ func TestReserveRunsOut(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	cfg := testConfig(t)
 	cfg.FS = fs
-	var ahead atomic.Int64 // of testEpoch
+	var ahead atomic.Int64 // offset from testEpoch
 	cfg.Now = func() time.Time { return testEpoch.Add(time.Duration(ahead.Load())) }
 	s, _ := start(t, cfg)
 	var last int64

@@ -43,14 +43,14 @@ func TestUptimeBound(t *testing.T) {
 		"older version ran on": {rev(time.Hour + time.Second), "boot 1", 10 * time.Second, rev(time.Hour + time.Second)},
 	} {
 		if got := p.lastIssued(c.reserved, c.boot, time.Minute+c.after); got != c.want {
-			t.Errorf("%s: the last is %s, want %s", name, got, c.want)
+			t.Errorf("%s: last issued revision is %s, want %s", name, got, c.want)
 		}
 	}
 }
 
 // machine simulates clock changes and reboots across restarts of a store.
 type machine struct {
-	clock, uptime atomic.Int64 // the clock since testEpoch
+	clock, uptime atomic.Int64 // clock is the time since testEpoch
 	boots         int
 }
 
@@ -99,7 +99,7 @@ func TestRevisionsAfterACrash(t *testing.T) {
 				again, stop := start(t, cfg)
 				ahead := crdt.Revision(again.Revision()).Time().Sub(m.now())
 				if again.Revision() <= last || ahead > c.want+time.Second/10 {
-					t.Errorf("revisions go on at %s, %v ahead, after %s", crdt.Revision(again.Revision()), ahead, crdt.Revision(last))
+					t.Errorf("revisions continue at %s, %v ahead, after %s", crdt.Revision(again.Revision()), ahead, crdt.Revision(last))
 				}
 				fs = fs.CrashClone(vfs.CrashCloneCfg{})
 				stop()
@@ -110,7 +110,7 @@ func TestRevisionsAfterACrash(t *testing.T) {
 }
 
 // TestNoRevisionTwice: clocks jump, machines reboot, and stores stop or crash. No revision is
-// issued twice, and revisions follow the clock while nobody sets it.
+// issued twice, and revisions follow the clock unless it is changed.
 func TestNoRevisionTwice(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// testConfig is a small store in a directory of the test's own.
+// testConfig returns the configuration of a small store in a temporary directory.
 func testConfig(t testing.TB) Config {
 	cfg := DefaultConfig(t.TempDir())
 	cfg.Node = 7

@@ -11,7 +11,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// pair returns two replicas with nothing in them.
+// pair returns two empty replicas.
 func pair(t *testing.T, change func(*Config)) (a, b *replica) {
 	c := newCluster(t, 1, 2, change)
 	return c.replicas[0], c.replicas[1]
@@ -56,7 +56,7 @@ func TestTailFollows(t *testing.T) {
 	}
 	a.stop()
 	if _, ok := <-got; ok {
-		t.Error("a frame of a closed store")
+		t.Error("got a frame from a closed store")
 	}
 	if _, err := tail.Next(t.Context()); !errors.Is(err, ErrClosed) {
 		t.Errorf("tail of a closed store: %v", err)
@@ -99,14 +99,14 @@ func TestTailResumes(t *testing.T) {
 			}
 			a.check()
 			if get(t, b.s, "/registry/pods/first", 0) != "<none>" {
-				t.Error("the delete did not come")
+				t.Error("the delete was not replicated")
 			}
 		})
 	}
 }
 
-// TestFramesAreBounded: a large replica comes in pieces, and a piece of history
-// can be resumed from.
+// TestFramesAreBounded: a large replica is sent in several frames, and a tail can resume
+// after any frame of the history.
 func TestFramesAreBounded(t *testing.T) {
 	for _, retained := range []int{10_000, 50} {
 		t.Run(fmt.Sprint("retained=", retained), func(t *testing.T) {
@@ -129,7 +129,7 @@ func TestFramesAreBounded(t *testing.T) {
 						t.Fatalf("frame of %d bytes", size)
 					}
 				}
-				b.hangUp(a) // what was not applied comes again
+				b.hangUp(a) // frames that were not applied are sent again
 				if retained == 50 {
 					break // a snapshot starts again
 				}
@@ -163,17 +163,17 @@ func TestDelay(t *testing.T) {
 	}
 	f, delay, err := tail.poll()
 	if err != nil || len(f.Records) != 0 || f.Vector != nil || delay <= 0 {
-		t.Fatalf("a delayed frame: %+v, %v, %v", f, delay, err)
+		t.Fatalf("want the frame to be delayed, got %+v, %v, %v", f, delay, err)
 	}
 	peer.pull(a)
 	tail.Acked(peer.s.Vector())
 	if f, delay, err = tail.poll(); err != nil || len(f.Records) != 0 || delay != 0 {
-		t.Fatalf("a frame of changes that the peer has: %+v, %v, %v", f, delay, err)
+		t.Fatalf("want no frame for changes that the peer has, got %+v, %v, %v", f, delay, err)
 	}
 	put(t, a.s, "/registry/pods/a", "2")
 	b.pull(a)
 	if f, _, err = tail.poll(); err != nil || len(f.Records) != 0 {
-		t.Fatalf("a delayed frame: %+v, %v", f, err)
+		t.Fatalf("want the frame to be delayed, got %+v, %v", f, err)
 	}
 	put(t, b.s, "/registry/pods/b", "1")
 	if f, _, err = tail.poll(); err != nil || len(f.Records) != 2 {
@@ -219,6 +219,6 @@ func TestTailReachesTheEnd(t *testing.T) {
 		last = f.Revision
 	}
 	if last != res.Revision {
-		t.Errorf("the last frame reaches to %d, the history to %d", last, res.Revision)
+		t.Errorf("the last frame ends at revision %d, the history at %d", last, res.Revision)
 	}
 }

@@ -27,7 +27,7 @@ func TestTombstonesWaitForAbsentMembers(t *testing.T) {
 	ahead.Add(int64(a.cfg.TombstoneKeep + 2*a.cfg.RevisionReserve))
 	a.forget(1)
 	if tail, err := a.s.Tail(t.Context(), b.s.Vector()); err != nil {
-		t.Errorf("the one that was away is refused: %v", err)
+		t.Errorf("the returning replica is rejected: %v", err)
 	} else {
 		tail.Close()
 	}

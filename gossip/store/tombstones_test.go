@@ -13,16 +13,16 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 )
 
-// later returns a change of configuration that lets a test move the clocks.
+// later returns a configuration option that lets a test move the clocks.
 func later(ahead *atomic.Int64) func(*Config) {
 	return func(c *Config) { c.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) } }
 }
 
-// forget compacts until the history is trimmed and the tombstones that may go are gone.
+// forget compacts and waits until the history is trimmed and only left tombstones remain.
 func (r *replica) forget(left int) {
 	r.t.Helper()
 	r.watch.Close()
-	put(r.t, r.s, fmt.Sprint("/registry/busy/", r.id), "x") // the compaction gets beyond the last delete
+	put(r.t, r.s, fmt.Sprint("/registry/busy/", r.id), "x") // lets the compaction pass the last delete
 	r.follow()
 	r.compact()
 	eventually(r.t, fmt.Sprint("a trimmed history, ", left, " tombstones"), func() bool {
@@ -103,7 +103,7 @@ func TestForgottenIsInherited(t *testing.T) {
 	}
 	for range 2 {
 		if _, err := b.s.Tail(t.Context(), away.s.Vector()); !errors.Is(err, ErrForgotten) {
-			t.Fatalf("tail for one that was away: %v", err)
+			t.Fatalf("tail for the partitioned replica: got %v, want ErrForgotten", err)
 		}
 		b.restart()
 	}
@@ -140,15 +140,15 @@ func TestMemoryComesBack(t *testing.T) {
 	_, before := a.s.origins()
 	a.restart()
 	if _, after := a.s.origins(); after == before || a.s.Vector()[before] != 0 {
-		t.Fatalf("memory keeps %s after %s, claiming %v", after, before, a.s.Vector())
+		t.Fatalf("memory origin is %s after a restart, was %s; version vector %v; want the old origin dropped", after, before, a.s.Vector())
 	}
 	if got := get(t, a.s, "/registry/leases/x/a", 0); got != "<none>" {
-		t.Fatalf("memory survived: %s", got)
+		t.Fatalf("a memory-only key survived the restart: %s", got)
 	}
 	a.settle()
 	a.check()
 	if got := get(t, a.s, "/registry/leases/x/a", 0); got != "mine" {
-		t.Errorf("what came back is %s", got)
+		t.Errorf("the key that the peer sent back is %s, want mine", got)
 	}
 }
 
@@ -186,7 +186,7 @@ func TestPowerLossWhileApplying(t *testing.T) {
 		s, stop := start(t, cfg)
 		defer stop()
 		if !s.Vector().Includes(durableOrigins(acked)) {
-			t.Errorf("crash %d: includes %v, was at %v", i, s.Vector(), acked)
+			t.Errorf("crash %d: version vector is %v, was %v", i, s.Vector(), acked)
 		}
 		checkIncluded(t, i, s, a.s)
 	}
@@ -218,12 +218,12 @@ func checkIncluded(t *testing.T, i int, s, from *Store) {
 		}
 		mine, ok := s.view.Load().items.Get(&item{key: it.key})
 		if !ok {
-			t.Errorf("crash %d: %s is included and not there", i, it.key)
+			t.Errorf("crash %d: %s is covered by the version vector but missing", i, it.key)
 			return true
 		}
 		r, err := s.record(mine.newest())
 		if err != nil || !r.Covers(it.newest().dot) {
-			t.Errorf("crash %d: %s is at %v, %v, without the change %s that is included", i, it.key, r, err, it.newest().dot)
+			t.Errorf("crash %d: %s is %v, %v, and lacks change %s, which the version vector covers", i, it.key, r, err, it.newest().dot)
 		}
 		return true
 	})
@@ -267,6 +267,6 @@ func TestForgottenIsOutOfHistory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := get(t, b.s, "/registry/x", 0); got != "<none>" {
-		t.Errorf("the deleted key is %s on a replica that includes %s", got, b.vector(b.s.Vector()))
+		t.Errorf("the deleted key is %s on a replica with version vector %s", got, b.vector(b.s.Vector()))
 	}
 }

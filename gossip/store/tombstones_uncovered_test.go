@@ -33,7 +33,7 @@ func exchange(a, b *replica) {
 	}
 }
 
-// lose takes a replica out of the cluster for good.
+// lose removes a replica from the cluster permanently.
 func (c *cluster) lose(r *replica) {
 	c.t.Helper()
 	for _, other := range c.replicas {
@@ -53,13 +53,13 @@ func TestUncovered(t *testing.T) {
 	b.partOf(a, 10)
 	for range 2 {
 		if got := b.s.Uncovered(); len(got) != 1 || got[own] != 10 || b.s.Vector()[own] != 0 {
-			t.Errorf("beyond its version vector %v are %v, want 10", b.s.Vector(), got)
+			t.Errorf("version vector %v, uncovered %v; want 10 uncovered changes", b.s.Vector(), got)
 		}
 		b.reopen(false)
 	}
 	b.settle()
 	if got := b.s.Uncovered(); len(got) != 0 {
-		t.Errorf("it includes all, and has %v beyond", got)
+		t.Errorf("uncovered changes after a full exchange: %v", got)
 	}
 }
 
@@ -161,11 +161,11 @@ func TestLocalKeysAreNotUncovered(t *testing.T) {
 	stop()
 	s, _ = start(t, cfg)
 	if got := s.Uncovered(); len(got) > 0 {
-		t.Errorf("beyond the version vector are %v", got)
+		t.Errorf("uncovered changes: got %v, want none", got)
 	}
 }
 
-// gone checks that no replica has a key, and that all have the same.
+// gone checks that no replica has the key, and that all digests are equal.
 func (c *cluster) gone(key string) {
 	c.t.Helper()
 	for _, r := range c.replicas {

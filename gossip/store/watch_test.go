@@ -113,11 +113,11 @@ func TestHistoryBytes(t *testing.T) {
 		v := s.view.Load()
 		return len(v.history) <= 105 && v.floor > 0
 	})
-	eventually(t, "log without what left the history", func() bool { return logEntries(t, s) <= 110 })
+	eventually(t, "trimmed changes are removed from the log", func() bool { return logEntries(t, s) <= 110 })
 	if err := s.Compact(t.Context(), s.Revision()); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "log with the newest alone", func() bool { return logEntries(t, s) == 3 })
+	eventually(t, "the log has only the newest versions", func() bool { return logEntries(t, s) == 3 })
 	for i := range 3 {
 		del(t, s, fmt.Sprint("/a/", i))
 	}
@@ -125,9 +125,9 @@ func TestHistoryBytes(t *testing.T) {
 	if err := s.Compact(t.Context(), s.Revision()); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "log with the deletes", func() bool { return logEntries(t, s) == 4 })
+	eventually(t, "the log has only the tombstones and one key", func() bool { return logEntries(t, s) == 4 })
 	s.SetStable(crdt.Vector{s.Origin(): math.MaxUint64})
-	eventually(t, "log without what was deleted", func() bool { return logEntries(t, s) == 1 })
+	eventually(t, "tombstones are removed from the log", func() bool { return logEntries(t, s) == 1 })
 	if n := s.view.Load().items.Len(); n != 1 {
 		t.Errorf("%d keys in the index, want 1", n)
 	}
@@ -209,7 +209,7 @@ func TestStreamKeepsItsView(t *testing.T) {
 	if err != nil || got != n || chunks != 3 {
 		t.Errorf("%d keys in %d chunks, %v", got, chunks, err)
 	}
-	eventually(t, "compaction goes on after the read", func() bool { return logEntries(t, s) == n+1 })
+	eventually(t, "compaction continues after the read", func() bool { return logEntries(t, s) == n+1 })
 }
 
 // TestProgressInOrder requests progress during heavy writing. After a batch with a revision, no
@@ -297,12 +297,12 @@ func TestFutureWatch(t *testing.T) {
 	put(t, s, "/a", "2")
 	w.Progress()
 	if b := <-w.Events(); len(b.Events) != 0 || b.Revision != s.Revision() {
-		t.Errorf("got %+v, want progress alone", b)
+		t.Errorf("got %+v, want only a progress notification", b)
 	}
 }
 
-// TestNothingStays: a closed store leaves no goroutine, and its watchers and
-// callers learn of it.
+// TestNothingStays: a closed store leaks no goroutines, and its watchers and
+// callers get ErrClosed.
 func TestNothingStays(t *testing.T) {
 	before := runtime.NumGoroutine()
 	cfg := testConfig(t)
@@ -322,7 +322,7 @@ func TestNothingStays(t *testing.T) {
 	}
 	cancel()
 	for range gone.Events() {
-		t.Error("event of a cancelled watch")
+		t.Error("got an event from a cancelled watch")
 	}
 	if !errors.Is(gone.Err(), context.Canceled) {
 		t.Errorf("cancelled watch ended with %v", gone.Err())
