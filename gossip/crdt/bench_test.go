@@ -82,9 +82,9 @@ func TestMergeFastPath(t *testing.T) {
 			t.Fatal(outcome, err)
 		}
 	}); n > 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("got %v allocations, want 0", n)
 	}
 	if len(next.Meta) > 400 {
-		t.Errorf("one report of a kubelet leaves %d bytes", len(next.Meta))
+		t.Errorf("one kubelet status update leaves %d bytes of metadata, want at most 400", len(next.Meta))
 	}
 }

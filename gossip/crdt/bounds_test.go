@@ -32,7 +32,7 @@ func TestWritesAreBounded(t *testing.T) {
 	other := Put(r, r.Key, value(199), Dot{98, 1}, 1, DescribeChange(r.Value, value(199), nil))
 	joined, outcome, conflicts, err := Merge(side, other)
 	if err != nil || outcome != Merged || len(conflicts) > 0 {
-		t.Fatalf("%s, %v, %v", outcome, conflicts, err)
+		t.Fatalf("got outcome %s, conflicts %v, error %v; want a merge without conflicts", outcome, conflicts, err)
 	}
 	n := parseObject(joined.Value).get("data")
 	if len(n.members) != 200 || n.get("key199") != nil || n.get("key200") == nil {
@@ -85,6 +85,6 @@ func TestVector(t *testing.T) {
 	w := v.Clone()
 	w.Note(Dot{1, 9})
 	if v.Covers(Dot{1, 9}) || Vector(nil).Clone() == nil {
-		t.Error("a clone is not one")
+		t.Error("a clone is nil or shares state with the original")
 	}
 }

@@ -37,7 +37,7 @@ func TestClock(t *testing.T) {
 		t.Errorf("observe a minute ahead: %v, want ErrDrift", err)
 	}
 	if c != before {
-		t.Errorf("a refused timestamp moved the clock from %s to %s", before.High, c.High)
+		t.Errorf("a rejected timestamp moved the clock from %s to %s", before.High, c.High)
 	}
 	if c, err = c.Observe(testTime, at(-time.Hour), 0); err != nil || c != before {
 		t.Errorf("an old timestamp moved the clock to %s, %v", c.High, err)
@@ -68,7 +68,7 @@ func TestRevision(t *testing.T) {
 		t.Errorf("next a second later is %s", got)
 	}
 	if got := r.Add(time.Hour); !got.Time().Equal(testTime.Add(time.Hour)) || got.Node() != 7 {
-		t.Errorf("an hour later is %s", got)
+		t.Errorf("the revision an hour later is %s", got)
 	}
 	for _, far := range []time.Time{time.Unix(0, 0), time.Date(2500, 1, 1, 0, 0, 0, 0, time.UTC)} {
 		if got := RevisionAt(far, 0xffff); got < 0 {

@@ -51,7 +51,7 @@ func TestRecordRoundTrip(t *testing.T) {
 			t.Fatalf("round trip\n got %+v\nwant %+v", got, want)
 		}
 		if value, err := ValueOf(enc); err != nil || !bytes.Equal(value, want.Value) {
-			t.Fatalf("value alone: %q, %v, want %q", value, err, want.Value)
+			t.Fatalf("ValueOf: got %q, %v, want %q", value, err, want.Value)
 		}
 		sent := *want
 		sent.Create, sent.Mod, sent.Version = 0, 0, 0 // these are local to a replica
@@ -62,7 +62,7 @@ func TestRecordRoundTrip(t *testing.T) {
 			continue
 		}
 		if _, err := DecodeSent(enc, want.Value); !errors.Is(err, ErrMalformed) {
-			t.Fatalf("a record with a value of its own and revisions of another replica is taken: %v", err)
+			t.Fatalf("DecodeSent of a record with a value and local revisions: got %v, want ErrMalformed", err)
 		}
 	}
 }

@@ -57,7 +57,7 @@ func FuzzDecodePaths(f *testing.F) {
 		}
 		again, err := decodePaths(p.encode())
 		if err != nil || !bytes.Equal(again.encode(), p.encode()) {
-			t.Fatalf("%x does not survive: %v", data, err)
+			t.Fatalf("%x changed in an encoding round trip: %v", data, err)
 		}
 	})
 }
@@ -121,7 +121,7 @@ func FuzzParse(f *testing.F) {
 		out := n.append(nil)
 		var want, got any
 		if err := decodeNumbers(data, &want); err != nil {
-			t.Fatalf("%q is no JSON: %v", data, err)
+			t.Fatalf("the parser accepted invalid JSON %q: %v", data, err)
 		}
 		if err := decodeNumbers(out, &got); err != nil {
 			t.Fatalf("%q is written as %q: %v", data, out, err)

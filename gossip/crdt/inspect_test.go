@@ -26,14 +26,14 @@ func TestRecall(t *testing.T) {
 				t.Errorf("%s stored: %s became %s", name, held.Value, r.Value)
 			}
 			if seen := r.Seen(); !seen.Includes(changed.Seen()) || held != nil && !seen.Includes(held.Seen()) || seen[forgottenDelete] != 0 {
-				t.Errorf("%s stored: the outcome includes %v", name, seen)
+				t.Errorf("%s stored: the merged record has the wrong version vector %v", name, seen)
 			}
 			if len(conflicts) != 1 || conflicts[0].Rule != RuleDeleted {
-				t.Errorf("%s stored: the change is not listed: %v", name, conflicts)
+				t.Errorf("%s stored: the change is not reported as a conflict: %v", name, conflicts)
 			}
 			// A replica that still has the object deletes it.
 			if back, _, _, err := Merge(changed, r); err != nil || !bytes.Equal(back.Value, r.Value) {
-				t.Errorf("%s stored: elsewhere it is %s, %v", name, back.Value, err)
+				t.Errorf("%s stored: a replica that still had the object has %s, %v", name, back.Value, err)
 			}
 		}
 	}

@@ -28,7 +28,7 @@ func sampleObjects(t testing.TB) map[string][]byte {
 			t.Fatal(err)
 		}
 		if parseObject(data) == nil {
-			t.Fatalf("%s is no object", file)
+			t.Fatalf("%s is not an object", file)
 		}
 		all[strings.TrimSuffix(filepath.Base(file), ".json")] = data
 	}
@@ -102,10 +102,10 @@ func (w *world) keep(p *peer, r *Record) {
 	}
 	again, err := DecodeRecord(AppendRecord(nil, &full))
 	if err != nil {
-		w.t.Fatalf("a record does not survive its encoding: %v", err)
+		w.t.Fatalf("decode an encoded record: %v", err)
 	}
 	if !bytes.Equal(w.bytes(again), w.bytes(r)) {
-		w.t.Fatal("a record is another after its encoding")
+		w.t.Fatal("a record changed in an encoding round trip")
 	}
 	p.held = r
 	w.states = append(w.states, r)
@@ -124,7 +124,7 @@ func (w *world) put(p *peer, value []byte) {
 	w.now += Timestamp(w.rng.IntN(3))
 	w.keep(p, Put(p.held, []byte("k"), value, p.next(), w.now+p.skew, ch))
 	if got := p.held.Value; !bytes.Equal(got, value) {
-		w.t.Fatalf("put kept %s of %s", got, value)
+		w.t.Fatalf("put stored %s, want %s", got, value)
 	}
 }
 
@@ -141,10 +141,10 @@ func (w *world) merge(p *peer, came *Record) {
 	}
 	switch {
 	case outcome == Kept && r != p.held, outcome == Replaced && r != came, outcome == Merged && !r.Joined():
-		w.t.Fatalf("outcome %s does not fit", outcome)
+		w.t.Fatalf("outcome %s does not match the merged record", outcome)
 	}
 	if p.held != nil && !r.Covers(p.held.Dot) || !r.Covers(came.Dot) {
-		w.t.Fatal("the join covers not both")
+		w.t.Fatal("the join does not cover both inputs")
 	}
 	w.keep(p, r)
 }
@@ -167,7 +167,7 @@ func (w *world) bytes(r *Record) []byte {
 	return b
 }
 
-// step lets one replica do something.
+// step performs one random operation on one replica.
 func (w *world) step() {
 	w.t.Helper()
 	p := w.peers[w.rng.IntN(len(w.peers))]

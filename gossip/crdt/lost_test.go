@@ -78,13 +78,13 @@ func TestNothingIsLostSilently(t *testing.T) {
 				case bytes.Contains(listed.Bytes(), []byte(token)):
 					lost++
 				default:
-					t.Fatalf("history %d of %s: %s of %s is gone\n%s\n%s\n%s", i, name, token, p.origin, p.held.Value, joined.Value, listed.Bytes())
+					t.Fatalf("history %d of %s: %s from %s was lost\n%s\n%s\n%s", i, name, token, p.origin, p.held.Value, joined.Value, listed.Bytes())
 				}
 			}
 		}
 	}
 	if kept == 0 || lost == 0 {
-		t.Errorf("%d writes stayed and %d were listed: the histories show nothing", kept, lost)
+		t.Errorf("%d writes were kept and %d were reported as conflicts, want some of each", kept, lost)
 	}
 }
 
@@ -106,11 +106,11 @@ func TestWriteToAHiddenObjectIsListed(t *testing.T) {
 	for _, pair := range [][2]*Record{{hiding, late}, {late, hiding}} {
 		_, outcome, conflicts, err := Merge(pair[0], pair[1])
 		if err != nil || outcome != Merged || len(conflicts) != 1 || !bytes.Contains(conflicts[0].Lost, []byte("three")) {
-			t.Errorf("%v, %+v, %v", outcome, conflicts, err)
+			t.Errorf("got %v, %+v, %v; want a merge with one conflict", outcome, conflicts, err)
 		}
 	}
 	// No new write, so no new conflict.
 	if _, _, conflicts, err := Merge(hiding, older); err != nil || len(conflicts) > 0 {
-		t.Errorf("%+v, %v", conflicts, err)
+		t.Errorf("got %+v, %v; want no conflicts", conflicts, err)
 	}
 }

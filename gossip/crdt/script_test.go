@@ -46,7 +46,7 @@ func TestScripts(t *testing.T) {
 				return
 			}
 			if got != string(data) {
-				t.Errorf("%s prints\n%s", file, diffLines(string(data), got))
+				t.Errorf("output of %s differs:\n%s", file, diffLines(string(data), got))
 			}
 		})
 	}
@@ -141,7 +141,7 @@ func (s *script) command(words []string) {
 		p.held = Delete(p.held, []byte("k"), p.next(), s.now)
 	case "forget":
 		if !p.held.Deleted {
-			s.t.Fatalf("%s is not empty", words[1])
+			s.t.Fatalf("%s has no tombstone to forget", words[1])
 		}
 		p.held = nil
 	case "merge":
@@ -165,7 +165,7 @@ func (s *script) merge(p *peer, came *Record) Outcome {
 	if p.held != nil {
 		back, _, _, err := Merge(came, p.held)
 		if err != nil || !bytes.Equal(stateOf(s.t, back), stateOf(s.t, r)) {
-			s.t.Errorf("merging the other way gives another state: %v", err)
+			s.t.Errorf("merging in the opposite order gives a different state: %v", err)
 		}
 	}
 	p.held = r
@@ -270,7 +270,7 @@ func (s *script) split(path string) []string {
 		}
 	}
 	if end != len(path) {
-		s.t.Fatalf("bad place %q", path)
+		s.t.Fatalf("bad path %q", path)
 	}
 	return parts
 }
@@ -339,7 +339,7 @@ func (s *script) edit(n *node, arg string) {
 			n.set(part[1:], next)
 		}
 		if n = next; n == nil {
-			s.t.Fatalf("nothing is at %q of %q", part, arg)
+			s.t.Fatalf("no element %q in %q", part, arg)
 		}
 	}
 	switch last := parts[len(parts)-1]; {
