@@ -45,7 +45,7 @@ func TestGarbageOnTheSocket(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, _ = conn.Write(garbage) // the server may have hung up already
+		_, _ = conn.Write(garbage) // the server may have closed the connection already
 		if err := conn.(*net.UnixConn).CloseWrite(); err != nil && !errors.Is(err, net.ErrClosed) && !strings.Contains(err.Error(), "not connected") {
 			t.Fatal(err)
 		}
@@ -53,7 +53,7 @@ func TestGarbageOnTheSocket(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("%s: the server does not hang up", name)
+			t.Errorf("%s: the server did not close the connection", name)
 		}
 		_ = conn.Close()
 		if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("/k")}); err != nil {
@@ -67,7 +67,7 @@ func TestHugeMessages(t *testing.T) {
 	kv := s.kv()
 	rev := s.put("/k", "small")
 	for size, code := range map[int]codes.Code{
-		store.MaxRequestBytes: codes.InvalidArgument, // by the store
+		store.MaxRequestBytes: codes.InvalidArgument, // rejected by the store
 		16 << 20:              codes.ResourceExhausted,
 	} {
 		_, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("/k"), Value: make([]byte, size)})
@@ -80,7 +80,7 @@ func TestHugeMessages(t *testing.T) {
 	}
 	r, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("/k")})
 	if err != nil || r.Kvs[0].ModRevision != rev {
-		t.Errorf("the key is %v, %v", r, err)
+		t.Errorf("the key changed after rejected puts: %v, %v", r, err)
 	}
 }
 
@@ -179,19 +179,19 @@ func TestThousandsOfWatchesOnOneStream(t *testing.T) {
 		r := w.next()
 		for _, e := range r.Events {
 			if string(e.Kv.Key) != fmt.Sprintf("/w/%d", r.WatchId) || seen[r.WatchId] {
-				t.Fatalf("watch %d shows %s", r.WatchId, e.Kv.Key)
+				t.Fatalf("watch %d got an event for %s", r.WatchId, e.Kv.Key)
 			}
 			seen[r.WatchId] = true
 		}
 	}
 	w.send(progressRequest())
 	if r := w.next(); r.WatchId != -1 || r.Header.Revision != s.store.Revision() {
-		t.Errorf("progress of all is %v", r)
+		t.Errorf("wrong progress response for all watches: %v", r)
 	}
 }
 
-// TestCancelRaces creates and cancels without waiting for answers while events
-// flow. Each watch is answered in order: created, events, cancelled, nothing.
+// TestCancelRaces creates and cancels watches without waiting for responses while events
+// flow. Each watch's responses are in order: created, events, cancelled, and nothing after that.
 func TestCancelRaces(t *testing.T) {
 	s := serve(t, nil)
 	w := s.watch()
@@ -226,7 +226,7 @@ func TestCancelRaces(t *testing.T) {
 		case r.Created:
 			open[r.WatchId] = true
 		case !open[r.WatchId]:
-			t.Fatalf("on watch %d, which is not open, came %v", r.WatchId, r)
+			t.Fatalf("watch %d is not open, but got %v", r.WatchId, r)
 		case r.Canceled:
 			delete(open, r.WatchId)
 			closed++

@@ -78,22 +78,22 @@ func fuzzOne(t *testing.T, service *kvService, kind byte, b []byte) {
 	}
 	if err != nil {
 		if _, ok := status.FromError(err); !ok {
-			t.Fatalf("refused with %T: %v", err, err)
+			t.Fatalf("rejected with %T, want a status error: %v", err, err)
 		}
 		if ctx.Err() != nil {
-			t.Fatalf("not answered in %v", time.Duration(patience))
+			t.Fatalf("no response within %v", time.Duration(patience))
 		}
 		return
 	}
 	if decoded != nil {
 		if err := proto.Unmarshal(marshal(out).Materialize(), decoded); err != nil {
-			t.Fatalf("the answer does not decode: %v", err)
+			t.Fatalf("decode the response: %v", err)
 		}
 	}
 }
 
-// handle decodes a request and gives it to a handler. Without a request there
-// is nothing to decode the answer into.
+// handle decodes a request and passes it to a handler. If the request cannot be
+// decoded, all results are nil.
 func handle[R any, A directResponse](ctx context.Context, handler func(context.Context, *R) (A, error), b []byte, into proto.Message) (directResponse, proto.Message, error) {
 	r := new(R)
 	if proto.Unmarshal(b, any(r).(proto.Message)) != nil {

@@ -26,7 +26,7 @@ type testServer struct {
 	t      *testing.T
 	store  *store.Store
 	socket string
-	stop   func() error // ends the server and waits, before the test does
+	stop   func() error // stops the server before the test ends, and waits for it
 }
 
 // serve runs a server until the test ends. change may adjust either config.
@@ -71,12 +71,12 @@ func serve(t *testing.T, change func(*store.Config, *Config)) *testServer {
 	select {
 	case <-server.Ready():
 	case <-time.After(patience):
-		t.Fatal("the server did not get ready")
+		t.Fatal("the server did not become ready")
 	}
 	return ts
 }
 
-// start runs f and returns a function that ends it and waits.
+// start runs f and returns a function that stops it and waits for it to return.
 func start(f func(context.Context) error) (stop func() error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
@@ -87,7 +87,7 @@ func start(f func(context.Context) error) (stop func() error) {
 	}
 }
 
-// shortDir is a temporary directory whose path leaves room for a socket's name.
+// shortDir returns a temporary directory whose path is short enough for a socket.
 func shortDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "e") //nolint:usetesting // t.TempDir can be too long for a socket path

@@ -91,7 +91,7 @@ func TestOptimisticPutsLoseNothing(t *testing.T) {
 	}
 	r, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("/count")})
 	if err != nil || string(r.Kvs[0].Value) != fmt.Sprint(clients*each) || r.Kvs[0].Version != clients*each {
-		t.Errorf("counted to %v, %v", r.Kvs, err)
+		t.Errorf("wrong final counter: %v, %v", r.Kvs, err)
 	}
 }
 
@@ -126,7 +126,7 @@ func TestRangeStreamIsOneSnapshot(t *testing.T) {
 	for range 3 {
 		streamed, chunks := collectStream(t, kv, &pb.RangeRequest{Key: []byte("/l/"), RangeEnd: []byte("/l0")})
 		if chunks < 2 {
-			t.Errorf("%d MiB came in %d chunk", len(streamed.Kvs)*len(value)>>20, chunks)
+			t.Errorf("%d MiB arrived in %d chunk, want several", len(streamed.Kvs)*len(value)>>20, chunks)
 		}
 		pinned, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte("/l/"), RangeEnd: []byte("/l0"), Revision: streamed.Header.Revision})
 		if err != nil {
@@ -147,7 +147,7 @@ func TestRangeStreamIsOneSnapshot(t *testing.T) {
 	}
 }
 
-// collectStream puts the chunks of a RangeStream together.
+// collectStream joins the chunks of a RangeStream.
 func collectStream(t *testing.T, kv pb.KVClient, r *pb.RangeRequest) (whole *pb.RangeResponse, chunks int) {
 	t.Helper()
 	stream, err := kv.RangeStream(t.Context(), r)
@@ -272,7 +272,7 @@ func TestStatusErrors(t *testing.T) {
 		t.Errorf("a deadline becomes %v", got)
 	}
 	if got := statusError(errors.New("disk on fire")); status.Code(got) != codes.Unknown || !strings.Contains(got.Error(), "disk on fire") {
-		t.Errorf("any other becomes %v", got)
+		t.Errorf("an unknown error becomes %v", got)
 	}
 }
 

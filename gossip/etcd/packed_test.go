@@ -15,7 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// client returns a client with the limits that the API server's has.
+// client returns a client with the same limits as the API server's client.
 func (s *testServer) client() *clientv3.Client {
 	s.t.Helper()
 	c, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + s.socket}})
@@ -73,10 +73,10 @@ func TestPackedTooLarge(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("/k"), Value: bomb}); !errors.Is(rpctypes.Error(err), rpctypes.ErrRequestTooLarge) {
-		t.Errorf("64 MiB in %d bytes: %v", len(bomb), err)
+		t.Errorf("64 MiB packed into %d bytes: got %v, want ErrRequestTooLarge", len(bomb), err)
 	}
 	if _, err := kv.Put(t.Context(), &pb.PutRequest{Key: []byte("/k"), Value: []byte(packedPrefix + "no")}); status.Code(err) != codes.InvalidArgument {
-		t.Errorf("a mark alone: %v", err)
+		t.Errorf("packed prefix with invalid data: got %v, want InvalidArgument", err)
 	}
 	if small, err := Pack([]byte("{}")); err != nil || string(small) != "{}" {
 		t.Errorf("a small value is packed as %q, %v", small, err)

@@ -157,7 +157,7 @@ func TestResponseEncoding(t *testing.T) {
 		}
 		encoded := parts.Materialize()
 		if len(encoded) != a.length() {
-			t.Fatalf("%T: length says %d, encoded are %d", a, a.length(), len(encoded))
+			t.Fatalf("%T: length returns %d, but %d bytes were encoded", a, a.length(), len(encoded))
 		}
 		if err := proto.Unmarshal(encoded, got); err != nil {
 			t.Fatalf("%T: %v", a, err)
@@ -167,7 +167,7 @@ func TestResponseEncoding(t *testing.T) {
 		}
 		generated, err := c.Marshal(want)
 		if err != nil || !bytes.Equal(generated.Materialize(), encoded) {
-			t.Fatalf("%T is encoded otherwise than protobuf does it, %v", a, err)
+			t.Fatalf("%T: the encoding differs from protobuf's, %v", a, err)
 		}
 	}
 }

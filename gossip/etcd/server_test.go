@@ -29,7 +29,7 @@ func TestConfigValidate(t *testing.T) {
 		return c
 	}
 	if c := valid(); c.Validate() != nil {
-		t.Fatalf("the default configuration is refused: %v", c.Validate())
+		t.Fatalf("the default configuration is rejected: %v", c.Validate())
 	}
 	for name, spoil := range map[string]func(*Config){
 		"nothing to serve on":  func(c *Config) { c.Socket = "" },
@@ -46,7 +46,7 @@ func TestConfigValidate(t *testing.T) {
 			c := valid()
 			spoil(&c)
 			if _, err := New(c); err == nil {
-				t.Error("accepted")
+				t.Error("an invalid configuration was accepted")
 			}
 		})
 	}
@@ -66,7 +66,7 @@ func TestSocketIsForItsOwnerOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(entries) != 1 {
-		t.Errorf("beside the socket there are %v", entries)
+		t.Errorf("the directory has %v, want only the socket", entries)
 	}
 }
 
@@ -84,7 +84,7 @@ func TestListen(t *testing.T) {
 	}
 	second, err := listen(t.Context(), path)
 	if err != nil {
-		t.Fatalf("a socket left behind is in the way: %v", err)
+		t.Fatalf("listen over a stale socket: %v", err)
 	}
 	if err := second.Close(); err != nil {
 		t.Fatal(err)
@@ -94,10 +94,10 @@ func TestListen(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := listen(t.Context(), file); err == nil || !strings.Contains(err.Error(), "not a socket") {
-		t.Errorf("a file in the way: %v", err)
+		t.Errorf("listen over a regular file: got %v, want an error that it is not a socket", err)
 	}
 	if content, err := os.ReadFile(file); err != nil || string(content) != "precious" {
-		t.Errorf("the file is now %q, %v", content, err)
+		t.Errorf("the file changed to %q, %v", content, err)
 	}
 }
 
@@ -137,7 +137,7 @@ func TestEveryMethodIsServedOrRefused(t *testing.T) {
 	}
 }
 
-// callEmpty sends one empty message and waits for an answer or the end.
+// callEmpty sends one empty message and waits for a response or the end of the stream.
 func callEmpty(t *testing.T, conn *grpc.ClientConn, method string) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -150,7 +150,7 @@ func callEmpty(t *testing.T, conn *grpc.ClientConn, method string) error {
 		return err
 	}
 	if strings.HasSuffix(method, "/Watch") {
-		return nil // an empty watch request is rightly not answered
+		return nil // an empty watch request correctly gets no response
 	}
 	if err := stream.CloseSend(); err != nil {
 		return err
@@ -204,7 +204,7 @@ func TestStopEndsStreams(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r, err := keepAlive.Recv(); err != nil || r.TTL != 0 {
-		t.Fatalf("keep a lease alive that is not there: %v, %v", r, err)
+		t.Fatalf("keepalive of an unknown lease: got %v, %v, want TTL 0", r, err)
 	}
 	if err := s.stop(); err != nil {
 		t.Fatal(err)

@@ -29,7 +29,7 @@ func TestProgressOnRequest(t *testing.T) {
 	}
 }
 
-// TestNoProgressWithoutWatches: as in etcd there is nothing to answer.
+// TestNoProgressWithoutWatches: as in etcd, a progress request without watches gets no response.
 func TestNoProgressWithoutWatches(t *testing.T) {
 	s := serve(t, nil)
 	w := s.watch()
@@ -72,7 +72,7 @@ func TestProgressIsNeverAheadOfEvents(t *testing.T) {
 	w := s.watch()
 	for i := range int64(keys) {
 		w.send(createRequest(&pb.WatchCreateRequest{Key: fmt.Appendf(nil, "/k/%d", i), WatchId: i + 1, ProgressNotify: i%2 == 0}))
-		for !w.next().Created { // scheduled progress of the others may come first
+		for !w.next().Created { // periodic progress for other watches may arrive first
 		}
 	}
 	writing, cancel := context.WithTimeout(t.Context(), patience)
@@ -106,7 +106,7 @@ func TestProgressIsNeverAheadOfEvents(t *testing.T) {
 		}
 	}()
 	check := progressCheck{told: make(map[int64]int64), last: make(map[int64]int64)}
-	// However quick the writers were: the test goes on until it has seen enough.
+	// Continue until there are enough events and progress responses, however fast the writers were.
 	for check.events < writes || check.marks < 10 || check.scheduled == 0 {
 		check.take(t, w.next())
 	}
@@ -117,8 +117,8 @@ func TestProgressIsNeverAheadOfEvents(t *testing.T) {
 	}
 }
 
-// TestProgressIsNotBehindEvents: one watch has much to catch up with when the client
-// asks for progress, and another gets an event meanwhile.
+// TestProgressIsNotBehindEvents: one watch has a large backlog when the client
+// requests progress, and another gets an event meanwhile.
 func TestProgressIsNotBehindEvents(t *testing.T) {
 	s := serve(t, nil)
 	first := s.put("/b/0", "0")
@@ -169,7 +169,7 @@ func (c *progressCheck) take(t *testing.T, r *pb.WatchResponse) {
 	case r.WatchId == -1:
 		for id, rev := range c.last {
 			if r.Header.Revision < max(rev, c.told[id]) {
-				t.Fatalf("progress of all is %d, watch %d has received %d", r.Header.Revision, id, max(rev, c.told[id]))
+				t.Fatalf("progress for all watches is %d, but watch %d has received %d", r.Header.Revision, id, max(rev, c.told[id]))
 			}
 		}
 		c.marks++

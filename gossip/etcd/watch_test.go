@@ -21,7 +21,7 @@ type testWatch struct {
 	stream pb.Watch_WatchClient
 }
 
-// watch opens a stream, creates watches on it and takes their answers.
+// watch opens a stream, creates watches on it and reads the create responses.
 func (s *testServer) watch(creates ...*pb.WatchCreateRequest) *testWatch {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
@@ -70,19 +70,19 @@ func (w *testWatch) create(c *pb.WatchCreateRequest) *pb.WatchResponse {
 	w.send(createRequest(c))
 	r := w.next()
 	if !r.Created {
-		w.t.Fatalf("created is answered with %v", r)
+		w.t.Fatalf("unexpected response to a create request: %v", r)
 	}
 	return r
 }
 
-// events reads responses until n events have come.
+// events reads responses until n events have arrived.
 func (w *testWatch) events(n int) []*mvccpb.Event {
 	w.t.Helper()
 	var out []*mvccpb.Event
 	for len(out) < n {
 		r := w.next()
 		if len(r.Events) == 0 {
-			w.t.Fatalf("instead of events came %v", r)
+			w.t.Fatalf("got %v, want events", r)
 		}
 		out = append(out, r.Events...)
 	}
@@ -175,10 +175,10 @@ func TestWatchIDs(t *testing.T) {
 	}
 	w.send(cancelRequest(7))
 	if r := w.next(); r.WatchId != 7 || !r.Canceled {
-		t.Errorf("cancelling 7 is answered with %v", r)
+		t.Errorf("unexpected response to cancelling watch 7: %v", r)
 	}
 	if r := w.create(&pb.WatchCreateRequest{Key: key, WatchId: 7}); r.WatchId != 7 || r.Canceled {
-		t.Errorf("7 is not free again: %v", r)
+		t.Errorf("watch ID 7 cannot be reused: %v", r)
 	}
 }
 
@@ -212,7 +212,7 @@ func TestCompactedWatchIsCancelled(t *testing.T) {
 	if r := w.next(); !r.Canceled || r.CompactRevision != rev {
 		t.Errorf("compacted at %d, got %v", rev, r)
 	}
-	// The stream goes on.
+	// The stream stays usable.
 	w.create(&pb.WatchCreateRequest{Key: []byte("/a")})
 	s.put("/a", "4")
 	if got := describe(w.events(1)); got != "PUT /a=4" {
@@ -239,7 +239,7 @@ func TestWatchFromTheFuture(t *testing.T) {
 	// Far enough that the next writes are before it, near enough to be reached.
 	start := rev + int64(200*time.Millisecond/(10*time.Microsecond))<<16
 	w := s.watch(&pb.WatchCreateRequest{Key: []byte("/a"), StartRevision: start})
-	w.send(progressRequest()) // not answered: the watch has not begun
+	w.send(progressRequest()) // no response: the watch has not started
 	var want []int64
 	for deadline := time.Now().Add(patience); len(want) < 3 && time.Now().Before(deadline); {
 		if rev := s.put("/a", "x"); rev >= start {
@@ -247,7 +247,7 @@ func TestWatchFromTheFuture(t *testing.T) {
 		}
 	}
 	if len(want) < 3 {
-		t.Fatal("the start was not reached")
+		t.Fatal("the start revision was not reached")
 	}
 	for i, e := range w.events(3) {
 		if e.Kv.ModRevision != want[i] {

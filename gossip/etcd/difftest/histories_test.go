@@ -19,7 +19,7 @@ func TestHistories(t *testing.T) {
 		runHistory(t, *seedFlag, *stepsFlag)
 		return
 	}
-	// The same histories every time, unless it was asked for more.
+	// Run the same histories every time, unless a longer run is requested.
 	period, first := *forFlag, uint64(time.Now().UnixNano())%1_000_000_000
 	if period == 0 {
 		period, first = 20*time.Second, 1

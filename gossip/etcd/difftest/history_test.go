@@ -58,7 +58,7 @@ func runHistory(t testing.TB, seed uint64, steps int) {
 	}
 }
 
-// say records what is being done, for the report of a failure.
+// say records the current operation for the failure report.
 func (h *history) say(format string, args ...any) {
 	h.log = append(h.log, fmt.Sprintf("%5d ", h.steps)+fmt.Sprintf(format, args...))
 }
@@ -77,7 +77,7 @@ type outcome func(m mapper) answer
 
 func failure(err error) outcome { return func(mapper) answer { return failed(err) } }
 
-// both does one operation on both sides and requires the same answer.
+// both runs one operation on both sides and requires the same response.
 func (h *history) both(do func(s *side) outcome) (ours, theirs answer) {
 	h.t.Helper()
 	fromOurs, fromEtcd := do(h.ours), do(h.etcd)
@@ -113,10 +113,10 @@ func (p pair) of(h *history, s *side) int64 {
 	return p.etcd
 }
 
-// at is the state after the i-th change.
+// at returns the revisions after the i-th change.
 func (h *history) at(i int) pair { return pair{h.revs.ours[i], h.revs.etcd[i]} }
 
-// from is where the i-th change begins.
+// from returns the start revisions of a watch that begins with the i-th change.
 func (h *history) from(i int) pair {
 	if i == 0 {
 		return h.at(0)
@@ -173,7 +173,7 @@ func (h *history) value() []byte {
 	return v
 }
 
-// span is a range: often a prefix, sometimes odd.
+// span returns a random range: often a prefix, sometimes an unusual one.
 func (h *history) span() (key, end []byte) {
 	switch h.rng.IntN(12) {
 	case 0:
@@ -235,7 +235,7 @@ func (h *history) step() {
 	}
 }
 
-// compareState requires both sides to hold the same keys in the end.
+// compareState requires both sides to have the same keys in the end.
 func (h *history) compareState() {
 	h.say("compare everything")
 	h.both(func(s *side) outcome {

@@ -6,7 +6,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// txn has several compares and operations.
+// txn runs a transaction with several compares and operations.
 func (h *history) txn() {
 	type compare struct {
 		key, end []byte
@@ -54,7 +54,7 @@ func (h *history) txn() {
 	})
 }
 
-// ops makes a branch; that some are refused for overlapping is intended.
+// ops generates a branch. Some branches deliberately overlap and are rejected.
 func (h *history) ops() []*pb.RequestOp {
 	var out []*pb.RequestOp
 	for range h.rng.IntN(5) {
@@ -71,7 +71,7 @@ func (h *history) ops() []*pb.RequestOp {
 	return out
 }
 
-// someLease is none most of the time, seldom one that does not exist.
+// someLease usually returns no lease, and rarely one that does not exist.
 func (h *history) someLease() int64 {
 	switch n := h.rng.IntN(30); {
 	case n == 0:
@@ -139,7 +139,7 @@ func (h *history) grant() {
 	h.nextLease++
 	id, ttl := h.nextLease, int64(600+h.rng.IntN(600))
 	if h.rng.IntN(5) == 0 && len(h.leases) > 0 {
-		id = h.leases[0] // in use, or once was
+		id = h.leases[0] // an ID that is or was in use
 	}
 	if h.rng.IntN(20) == 0 {
 		ttl = 9_000_000_001

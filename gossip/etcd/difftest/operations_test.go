@@ -35,7 +35,7 @@ func (h *history) doRange(request func(s *side) *pb.RangeRequest) {
 				}
 			}
 			if q.SortTarget != pb.RangeRequest_KEY {
-				// etcd's sort is not stable: the order of equals is left open.
+				// etcd's sort is not stable: the order of equal elements is unspecified.
 				slices.SortFunc(a.KVs, func(x, y kv) int { return cmpString(x.Key, y.Key) })
 			}
 			return a
@@ -183,7 +183,7 @@ func (h *history) refinedRange() {
 	})
 }
 
-// rangeStream lists as an apiserver does: from a prefix or where a page ended.
+// rangeStream lists as an apiserver does: from a prefix or from the end of the previous page.
 func (h *history) rangeStream() {
 	key, end := h.span()
 	if h.rng.IntN(3) == 0 && len(end) > 1 {
@@ -201,7 +201,7 @@ func (h *history) rangeStream() {
 	})
 }
 
-// mapped maps an answer that was taken with raw revisions.
+// mapped maps the revisions of an answer that was recorded with raw revisions.
 func (a answer) mapped(m mapper) answer {
 	a.Revision = m(a.Revision)
 	a.KVs = slices.Clone(a.KVs)
@@ -215,7 +215,7 @@ func (h *history) plainPut() {
 	request := &pb.PutRequest{Key: h.key(), Value: h.value(), Lease: h.someLease(), PrevKv: h.rng.IntN(2) == 0}
 	switch h.rng.IntN(5) {
 	case 0:
-		// Without a lease: of two mistakes at once either may be reported.
+		// No lease: if a request has two errors, either may be reported.
 		request.Value, request.Lease, request.IgnoreValue = nil, 0, true
 	case 1:
 		request.Lease, request.IgnoreLease = 0, true
@@ -232,7 +232,7 @@ func (h *history) plainPut() {
 
 func (h *history) deleteRange() {
 	key, end := h.span()
-	if h.rng.IntN(4) != 0 { // seldom everything
+	if h.rng.IntN(4) != 0 { // rarely delete a whole range
 		key = fmt.Appendf(nil, "%sns%d/name-%d", h.prefix(), h.rng.IntN(2), h.rng.IntN(6))
 		end = append(slices.Clone(key[:len(key)-1]), key[len(key)-1]+byte(h.rng.IntN(3)))
 	}

@@ -37,7 +37,7 @@ func dial(t testing.TB, name, target string) *side {
 	return &side{name: name, kv: pb.NewKVClient(conn), watch: pb.NewWatchClient(conn), lease: pb.NewLeaseClient(conn)}
 }
 
-// shortDir is a temporary directory whose path leaves room for a socket's name.
+// shortDir returns a temporary directory whose path is short enough for a socket.
 func shortDir(t testing.TB) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "d") //nolint:usetesting // t.TempDir can be too long for a socket path
@@ -51,7 +51,7 @@ func shortDir(t testing.TB) string {
 // startOurs runs a store and the API over it until the test ends.
 func startOurs(t testing.TB) *side {
 	t.Helper()
-	const maxRequestBytes = 3 << 19 // etcd's
+	const maxRequestBytes = 3 << 19 // etcd's default
 	storeCfg := store.DefaultConfig(t.TempDir())
 	storeCfg.MaxRequestBytes = maxRequestBytes
 	s, err := store.Open(storeCfg)
@@ -80,7 +80,7 @@ func startOurs(t testing.TB) *side {
 	return dial(t, "ours", "unix://"+cfg.Socket)
 }
 
-// run starts f and returns a function that stops it and waits for its end.
+// run starts f and returns a function that stops it and waits for it to return.
 func run(t testing.TB, name string, f func(context.Context) error) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)

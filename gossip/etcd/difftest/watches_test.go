@@ -26,11 +26,11 @@ type watchLog struct {
 	cancelled    bool
 	compactRev   int64
 	cancelReason string
-	progress     int64 // newest progress that holds for this watch
-	lastRevision int64 // of an event
+	progress     int64 // newest progress revision that applies to this watch
+	lastRevision int64 // revision of the last event
 }
 
-// clientStream is one side's watch stream with what came out of it.
+// clientStream is one side's watch stream and the responses received on it.
 type clientStream struct {
 	side   *side
 	stream pb.Watch_WatchClient
@@ -105,7 +105,7 @@ func (c *clientStream) take(r *pb.WatchResponse, err error) {
 	}
 	if r.WatchId == -1 && !r.Created {
 		c.progress = max(c.progress, r.Header.Revision)
-		for _, l := range c.logs { // a watch created later may begin further back
+		for _, l := range c.logs { // a watch created later may start at an older revision
 			l.progress = max(l.progress, r.Header.Revision)
 		}
 		return
@@ -125,7 +125,7 @@ func (l *watchLog) take(r *pb.WatchResponse) string {
 	case r.Created:
 		l.created = true
 	case r.Canceled && l.cancelled:
-		return "" // etcd answers the cancelling of a compacted watch too
+		return "" // etcd also responds when a compacted watch is cancelled
 	case r.Canceled:
 		l.cancelled, l.compactRev, l.cancelReason = true, r.CompactRevision, r.CancelReason
 	case len(r.Events) == 0:
@@ -150,7 +150,7 @@ func (l *watchLog) take(r *pb.WatchResponse) string {
 	return ""
 }
 
-// await waits until ok holds, which is called with the lock held.
+// await waits until ok returns true. ok is called with the lock held.
 func (c *clientStream) await(h *history, what string, retry func(), ok func() bool) {
 	h.t.Helper()
 	deadline := time.NewTimer(30 * time.Second)
@@ -195,7 +195,7 @@ func (h *history) createWatch() {
 	case 0:
 		start = pair{ours: h.revs.ours[len(h.revs.ours)-1] + 1, etcd: h.revs.etcd[len(h.revs.etcd)-1] + 1}
 	case 1:
-		// Compacted ones included, but for the edge itself: see DESIGN.md.
+		// Includes compacted revisions, except the compaction boundary itself: see DESIGN.md.
 		if i := h.rng.IntN(len(h.revs.ours)); i != h.compacted {
 			start, compacted = h.from(i), i < h.compacted
 		}
@@ -273,7 +273,7 @@ func (c *clientStream) askProgress(h *history) {
 	c.send(h, &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
 }
 
-// requestProgress asks now and compares later: the answer may come at any time.
+// requestProgress only sends the request. The response may arrive at any time and is compared later.
 func (h *history) requestProgress() {
 	p := h.streams[h.rng.IntN(len(h.streams))]
 	h.say("request progress")
@@ -281,11 +281,11 @@ func (h *history) requestProgress() {
 	p.etcd.askProgress(h)
 }
 
-// syncWatches waits until every watch has shown everything, by asking for
-// progress, and then compares what was shown.
+// syncWatches requests progress to wait until every watch has delivered all its
+// events, and then compares them.
 func (h *history) syncWatches() {
 	h.t.Helper()
-	// etcd answers no progress for a watch from the revision to come.
+	// etcd reports no progress for a watch that starts at the next revision.
 	h.both(func(s *side) outcome {
 		r, err := s.kv.Put(h.ctx, &pb.PutRequest{Key: []byte("/sync")})
 		if err != nil {
@@ -322,7 +322,7 @@ type event struct {
 	Prev *kv
 }
 
-// compare requires both sides to have shown the same of one watch.
+// compare requires both sides to have delivered the same responses for one watch.
 func (p *streamPair) compare(w watchPair) {
 	h := p.h
 	h.t.Helper()
@@ -340,7 +340,7 @@ func (p *streamPair) compare(w watchPair) {
 		h.fail("%s ended here as %v %d %q, in etcd as %v %d %q", w.what,
 			ours.cancelled, ours.compactRev, ours.cancelReason, etcd.cancelled, etcd.compactRev, etcd.cancelReason)
 	}
-	// Compared once, an event need not be again.
+	// Do not compare these events again.
 	ours.events, etcd.events = nil, nil
 }
 

@@ -25,11 +25,11 @@ func TestSuiteIsComplete(t *testing.T) {
 		}
 	}
 	if len(upstream) < 50 {
-		t.Errorf("found only %d tests of upstream", len(upstream))
+		t.Errorf("found only %d upstream tests", len(upstream))
 	}
 }
 
-// calls lists the functions of the suite, but for benchmarks, that files call.
+// calls lists the suite's functions, except benchmarks, that the files matching pattern call.
 func calls(t *testing.T, pattern string) []string {
 	t.Helper()
 	files, err := filepath.Glob(pattern)

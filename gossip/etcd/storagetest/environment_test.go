@@ -39,7 +39,7 @@ type compactingStore interface {
 	CompactRevision() int64
 }
 
-// environment is an etcd3 store over a server of ours.
+// environment is an etcd3 store backed by our server.
 type environment struct {
 	compactingStore
 	client      *kubernetes.Client
@@ -76,7 +76,7 @@ func newEnvironment(t *testing.T, o options) *environment {
 	e.transformer = &swapped{}
 	e.transformer.set(transformer)
 	leases := etcd3.NewDefaultLeaseManagerConfig()
-	leases.ReuseDurationSeconds = 1 // shorter than the suite's patience
+	leases.ReuseDurationSeconds = 1 // shorter than the suite's timeouts
 	compactor := etcd3.NewCompactor(e.client.Client, 0, clock.RealClock{}, nil)
 	t.Cleanup(compactor.Stop)
 	versioner := storage.APIObjectVersioner{}
@@ -153,7 +153,7 @@ func run(t *testing.T, name string, f func(context.Context) error) (stop func())
 	}
 }
 
-// swapped is a transformer that can be exchanged while the store uses it.
+// swapped is a transformer that can be replaced while the store uses it.
 type swapped struct {
 	current atomic.Pointer[value.Transformer]
 }
@@ -184,7 +184,7 @@ func (e *environment) UpdateTransformer(modify storagetesting.TransformerModifie
 	return func() { e.transformer.set(before) }
 }
 
-// deletingCorrupt is e behind the store that can delete what it cannot decode.
+// deletingCorrupt wraps an environment in the store that can delete undecodable objects.
 type deletingCorrupt struct {
 	storage.Interface
 	e *environment

@@ -39,7 +39,7 @@ func (e *environment) storedAsBytes(ctx context.Context, t *testing.T, key strin
 	}
 }
 
-// compact compacts as an apiserver does, and waits until the store knows.
+// compact compacts as an apiserver does, and waits until the store has observed the compaction.
 func (e *environment) compact(ctx context.Context, t *testing.T, resourceVersion string) {
 	t.Helper()
 	rev, err := storage.APIObjectVersioner{}.ParseResourceVersion(resourceVersion)
@@ -64,12 +64,12 @@ func (e *environment) compact(ctx context.Context, t *testing.T, resourceVersion
 		select {
 		case <-ticker.C:
 		case <-timeout:
-			t.Fatalf("the store knows of compaction %d, not of %d", e.CompactRevision(), rev)
+			t.Fatalf("the store's compaction revision is %d, want %d", e.CompactRevision(), rev)
 		}
 	}
 }
 
-// increase moves the newest revision on.
+// increase advances the newest revision.
 func (e *environment) increase(ctx context.Context, t *testing.T) int64 {
 	t.Helper()
 	r, err := e.client.Put(ctx, "increaseRV", "ok")
@@ -79,7 +79,7 @@ func (e *environment) increase(ctx context.Context, t *testing.T) int64 {
 	return r.Header.Revision
 }
 
-// keys lists what is stored, for the estimate of object sizes.
+// keys lists the stored keys, for the estimate of object sizes.
 func (e *environment) keys(ctx context.Context) ([]string, error) {
 	got, err := e.client.KV.Get(ctx, "/pods/", clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
@@ -92,8 +92,8 @@ func (e *environment) keys(ctx context.Context) ([]string, error) {
 	return keys, nil
 }
 
-// calls returns the check of how many objects were decoded and how many reads
-// of etcd that took: pages double from the first one on.
+// calls returns a check of the number of decoded objects and of etcd reads.
+// The page size doubles with each read.
 func (e *environment) calls() storagetesting.CallsValidation {
 	const largestPage = 10_000
 	transformer := e.transformer.get().(*storagetesting.PrefixTransformer)
@@ -116,7 +116,7 @@ func (e *environment) calls() storagetesting.CallsValidation {
 	}
 }
 
-// corrupt is the error of an object that cannot be read back.
+// corrupt returns the error for an object that cannot be read back.
 func corrupt(t *testing.T) error {
 	t.Helper()
 	broken := &failingTransformer{}

@@ -49,8 +49,8 @@ func (s *renumberedStream) RecvMsg(m any) error {
 	return nil
 }
 
-// request returns a copy of m with real revisions. One that is not there yet
-// becomes one that is far in the future.
+// request returns a copy of m with real revisions. A revision that does not exist yet
+// maps to one far in the future.
 func (r *renumbered) request(m any) any {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -64,7 +64,7 @@ func (r *renumbered) request(m any) any {
 		case last == 0:
 			return n
 		case n == last+1:
-			return r.seen[last-1] + 1 // where a watch for what comes next begins
+			return r.seen[last-1] + 1 // the start revision of a watch for future changes
 		default:
 			return r.seen[last-1] + (n-last)<<40
 		}
@@ -72,7 +72,7 @@ func (r *renumbered) request(m any) any {
 	return out
 }
 
-// response numbers the revisions of m, those never seen before in their order.
+// response renumbers the revisions of m. New revisions are numbered in ascending order.
 func (r *renumbered) response(m any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

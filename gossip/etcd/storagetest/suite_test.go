@@ -25,8 +25,8 @@ var exceptions = map[string]string{
 	"ConsistentList/RangeStream=true":  "takes revision + 1 for that of the next write",
 }
 
-// tests are those that upstream runs on its etcd3 store, by their names there
-// without the RunTest or Run in front.
+// tests returns the tests that upstream runs on its etcd3 store, by their upstream names
+// without the RunTest or Run prefix.
 func tests() map[string]func(ctx context.Context, t *testing.T) {
 	all := make(map[string]func(ctx context.Context, t *testing.T))
 	for _, group := range []map[string]func(ctx context.Context, t *testing.T){
@@ -61,17 +61,17 @@ func TestStorageSuite(t *testing.T) {
 
 type suiteTest = func(ctx context.Context, t *testing.T)
 
-// plain wraps a test that wants nothing but the store.
+// plain wraps a test that needs only the store.
 func plain(test func(context.Context, *testing.T, storage.Interface)) suiteTest {
 	return func(ctx context.Context, t *testing.T) { test(ctx, t, newEnvironment(t, options{})) }
 }
 
-// with wraps a test that wants the environment.
+// with wraps a test that needs the environment.
 func with(test func(context.Context, *testing.T, *environment)) suiteTest {
 	return func(ctx context.Context, t *testing.T) { test(ctx, t, newEnvironment(t, options{})) }
 }
 
-// gate sets a feature of the apiserver for the time of a test.
+// gate sets an apiserver feature gate for the duration of a test.
 func gate(feature featuregate.Feature, on bool, test suiteTest) suiteTest {
 	return func(ctx context.Context, t *testing.T) {
 		featuregatetesting.SetFeatureGateDuringTest(t, utilfeature.DefaultFeatureGate, feature, on)
@@ -79,7 +79,7 @@ func gate(feature featuregate.Feature, on bool, test suiteTest) suiteTest {
 	}
 }
 
-// streamed sets whether lists use RangeStream, and requires that they do.
+// streamed sets whether lists use RangeStream, and checks the reads against that setting.
 func streamed(on bool, test func(context.Context, *testing.T, *environment)) suiteTest {
 	return streamedIn(options{}, on, test)
 }
@@ -92,7 +92,7 @@ func streamedIn(o options, on bool, test func(context.Context, *testing.T, *envi
 		e := newEnvironment(t, o)
 		test(ctx, t, e)
 		if !etcdfeature.DefaultFeatureSupportChecker.Supports(storage.RangeStream) {
-			t.Error("the store took RangeStream for unsupported")
+			t.Error("the store marked RangeStream as unsupported")
 		}
 		reads := e.client.KV.(*storagetesting.KVRecorder).GetStreamReadsAndReset()
 		if !on && reads > 0 {
@@ -198,7 +198,7 @@ func listTests() map[string]suiteTest {
 		"ListContinuation": with(func(ctx context.Context, t *testing.T, e *environment) {
 			storagetesting.RunTestListContinuation(ctx, t, e, e.calls())
 		}),
-		// The read of the compaction key would be counted as one of the list's.
+		// The read of the compaction key would be counted among the list's reads.
 		"ListPaginationRareObject": gate(features.ListFromCacheSnapshot, false, with(func(ctx context.Context, t *testing.T, e *environment) {
 			storagetesting.RunTestListPaginationRareObject(ctx, t, e, e.calls())
 		})),
@@ -267,7 +267,7 @@ func watchTests() map[string]suiteTest {
 	}
 }
 
-// streamedWatchTests begin with a list, paged or streamed.
+// streamedWatchTests returns the watch tests that begin with a list, paged or streamed.
 func streamedWatchTests() map[string]suiteTest {
 	out := make(map[string]suiteTest)
 	for _, on := range []bool{false, true} {
