@@ -85,7 +85,7 @@ func TestMembersShareNamesOfTheAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	if keys, err := a.issueKeys(saved); err != nil || len(keys.Issued) > 0 {
-		t.Errorf("the next start issues %v, %v", keys.Issued, err)
+		t.Errorf("the next start issues %v, %v; want no certificates", keys.Issued, err)
 	}
 	share(other)
 	if err := a.updateFailover(t.Context(), a.replica, a.member); err != nil {
@@ -103,9 +103,9 @@ func TestServersAreKeptBesideTheKubeconfig(t *testing.T) {
 	}
 	own := netip.MustParseAddrPort("127.0.0.1:6443")
 	if got := failover.Read(a.cfg.KubeconfigPath()); !slices.Equal(got, []netip.AddrPort{own}) {
-		t.Errorf("alone: %v", got)
+		t.Errorf("servers of a single node: %v", got)
 	}
-	a.enroll(t, gossip.MemberRecord{Name: "n2", Number: 7, Machine: "x", Address: loopback.Addr(t), API: 7000}) // this node looks for it there
+	a.enroll(t, gossip.MemberRecord{Name: "n2", Number: 7, Machine: "x", Address: loopback.Addr(t), API: 7000}) // used to reach n2
 	if err := a.updateFailover(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}

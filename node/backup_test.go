@@ -37,7 +37,7 @@ func TestBackupGetsItsNameWithoutLinks(t *testing.T) {
 	dir := t.TempDir()
 	temp, name := filepath.Join(dir, "temp"), filepath.Join(dir, "name")
 	noLinks := func(path, name string) error {
-		return &os.LinkError{Op: "link", Old: path, New: name, Err: syscall.EPERM} // as Linux says on FAT
+		return &os.LinkError{Op: "link", Old: path, New: name, Err: syscall.EPERM} // as on FAT under Linux
 	}
 	for _, text := range []string{"first", "second"} {
 		if err := os.WriteFile(temp, []byte(text), 0o600); err != nil {
@@ -48,7 +48,7 @@ func TestBackupGetsItsNameWithoutLinks(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadFile(name); err != nil || string(got) != "first" {
-		t.Errorf("it contains %q, %v", got, err)
+		t.Errorf("the file contains %q, %v", got, err)
 	}
 }
 
@@ -76,7 +76,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Errorf("over an existing file: %v", err)
 	}
 	if entries, err := os.ReadDir(filepath.Dir(path)); err != nil || len(entries) != 1 {
-		t.Errorf("beside the backup: %v, %v", entries, err)
+		t.Errorf("files next to the backup: %v, %v", entries, err)
 	}
 
 	cfg := DefaultConfig()
@@ -99,7 +99,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Errorf("members %+v: %v", members, err)
 	}
 	if tokens, err := join.NewTokens(db, time.Now).List(t.Context()); err != nil || len(tokens) != 0 {
-		t.Errorf("the old cluster's token %s is good here: %v", token.ID, err)
+		t.Errorf("the old cluster's token %s is still valid: %v", token.ID, err)
 	}
 	old, err := pki.Export(d.controls.PKIDir)
 	if err != nil {
@@ -110,7 +110,7 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(old.CAKey) != string(now.CAKey) || string(old.ServiceAccountKey) != string(now.ServiceAccountKey) {
-		t.Error("kubeconfigs and tokens of the old cluster do not work any more")
+		t.Error("the restore changed the keys, which invalidates the old cluster's kubeconfigs and tokens")
 	}
 	renewed := DefaultConfig()
 	renewed.DataDir, renewed.NodeName = filepath.Join(t.TempDir(), "moot"), "m1"
@@ -122,10 +122,10 @@ func TestBackupAndRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	if string(old.CAKey) == string(other.CAKey) || string(old.FrontProxyKey) == string(other.FrontProxyKey) || string(old.ServiceAccountKey) == string(other.ServiceAccountKey) {
-		t.Error("with new keys some of the old ones are good")
+		t.Error("a restore with new keys kept some of the old keys")
 	}
 	if old.ClusterID() == now.ClusterID() {
-		t.Error("members of the old cluster would mix with it")
+		t.Error("the restored cluster has the old cluster's ID")
 	}
 	m, err := cfg.loadMembership()
 	if err != nil || m == nil || !m.Complete || m.ClusterCIDR != d.controls.Settings.ClusterCIDR || m.Name != "m1" {
@@ -140,7 +140,7 @@ func TestBackupAndRestore(t *testing.T) {
 	}
 	defer unlock()
 	if _, err := RestoreBackup(t.Context(), cfg, path, false, say); err == nil || !strings.Contains(err.Error(), "--into-living") {
-		t.Errorf("where a node runs: %v", err)
+		t.Errorf("into the directory of a running node: %v", err)
 	}
 }
 
@@ -202,7 +202,7 @@ func TestRestoreIntoLiving(t *testing.T) {
 	}
 	wantContent(t, d.db, later)
 	if want := "would restore 2 missing and 1 different keys"; !strings.Contains(said, want) {
-		t.Errorf("said %q, want %q", said, want)
+		t.Errorf("reported %q, want %q", said, want)
 	}
 	if err := d.Restore(t.Context(), path, false, say); err != nil {
 		t.Fatal(err)
@@ -210,12 +210,12 @@ func TestRestoreIntoLiving(t *testing.T) {
 	want["/registry/configmaps/default/new"] = object("ConfigMap", "new", "")
 	bare := content(t, d.db)["/registry/pods/default/bare"]
 	if !strings.Contains(bare, `"name":"bare"`) || strings.Contains(bare, "uid-bare") {
-		t.Errorf("a pod that is gone came back as %s", bare)
+		t.Errorf("a deleted pod was restored as %s", bare)
 	}
 	want["/registry/pods/default/bare"] = bare
 	wantContent(t, d.db, want)
 	if want := "restored 2 missing and 1 different keys"; !strings.HasPrefix(said, want) || !strings.Contains(said, "2 skipped") {
-		t.Errorf("said %q, want %q", said, want)
+		t.Errorf("reported %q, want %q", said, want)
 	}
 }
 
@@ -248,10 +248,10 @@ func TestRestoreRefuses(t *testing.T) {
 			t.Errorf("%s: offline: %v", name, err)
 		}
 		if _, err := os.Stat(cfg.DataDir); err == nil {
-			t.Errorf("%s: something was written", name)
+			t.Errorf("%s: the data directory was created", name)
 		}
 		if err := d.Restore(t.Context(), path, false, func(string) {}); err == nil || !strings.Contains(err.Error(), "backup") {
-			t.Errorf("%s: into the living: %v", name, err)
+			t.Errorf("%s: restore into a running cluster: %v", name, err)
 		}
 	}
 	wantContent(t, d.db, before)
@@ -303,9 +303,9 @@ func TestInterruptedRestore(t *testing.T) {
 	}
 	cfg.NodeIP = netip.MustParseAddr("192.0.2.1")
 	if _, err := pki.Ensure(cfg.pkiDir(), (&Node{cfg: cfg}).pkiParams(), time.Now()); err == nil || !strings.Contains(err.Error(), "interrupted") {
-		t.Errorf("a daemon would start from a part of a backup: %v", err)
+		t.Errorf("a daemon would start from a partial restore: %v", err)
 	}
 	if _, err := RestoreBackup(t.Context(), cfg, path, false, func(string) {}); err == nil {
-		t.Error("restored over a part of a backup")
+		t.Error("a restore over a partial restore succeeded")
 	}
 }

@@ -51,9 +51,9 @@ func TestCertificatesAreRenewedWhileTheDaemonRuns(t *testing.T) {
 		n, dir := certified(t)
 		sleep(t.Context(), 500*day)
 		n.keepCertificates(t)
-		sleep(t.Context(), 100*day) // the first ones are past the middle of their life
+		sleep(t.Context(), 100*day) // the first certificates are past half of their lifetime
 		if got, err := pki.Expiring(dir, time.Now().Add(2*365*day)); err != nil || len(got) > 0 {
-			t.Errorf("these have less than two years: %v, %v", got, err)
+			t.Errorf("certificates that expire within two years: %v, %v", got, err)
 		}
 	})
 }
@@ -95,12 +95,12 @@ func TestRenewalIsTriedAgain(t *testing.T) {
 		n.keepCertificates(t)
 		sleep(t.Context(), day+time.Minute)
 		if got := warnExpiring(dir, time.Now(), time.Now()); len(got) > 0 {
-			t.Errorf("31 days before the end: %q", got)
+			t.Errorf("warnings 31 days before expiry: %q", got)
 		}
 		sleep(t.Context(), 2*day)
 		got := warnExpiring(dir, time.Now(), time.Now())
 		if all := strings.Join(got, "\n"); !strings.Contains(all, "apiserver.crt expires on 2029-11-30: it could not be renewed") {
-			t.Errorf("29 days before the end: %q", got)
+			t.Errorf("warnings 29 days before expiry: %q", got)
 		}
 		if err := os.RemoveAll(obstacle); err != nil {
 			t.Fatal(err)
@@ -108,7 +108,7 @@ func TestRenewalIsTriedAgain(t *testing.T) {
 		sleep(t.Context(), certificateRetry)
 		synctest.Wait()
 		if got := warnExpiring(dir, time.Now(), time.Now()); len(got) > 0 {
-			t.Errorf("an hour after there was room: %q", got)
+			t.Errorf("warnings an hour after renewal became possible: %q", got)
 		}
 	})
 }
@@ -127,7 +127,7 @@ func TestWarnExpiring(t *testing.T) {
 			"/front-proxy-ca.crt expires on 2036-11-28: renew", "API server expires on 2036-11-28: restart this node's daemon",
 		}
 		if len(got) != len(want) {
-			t.Fatalf("the CAs expire: %q", got)
+			t.Fatalf("warnings when the CAs are about to expire: %q", got)
 		}
 		for i := range want {
 			if !strings.Contains(got[i], want[i]) {

@@ -84,7 +84,7 @@ func TestStackReportsTheFirstFailure(t *testing.T) {
 		defer s.stop()
 		quits := component{name: "api", stopWithin: time.Second, run: func(context.Context, func()) error { return nil }}
 		if err := s.start(t.Context(), quits); err == nil {
-			t.Error("a component that ended by itself is no failure")
+			t.Error("a component that exited by itself was not reported as a failure")
 		}
 	})
 }

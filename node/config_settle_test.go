@@ -23,7 +23,7 @@ func TestSettle(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		change func(*Config)
-		want   string // part of the error; none when it is empty
+		want   string // substring of the error; empty for no error
 	}{
 		"nothing": {func(*Config) {}, ""},
 		"arguments": {func(c *Config) {
@@ -62,7 +62,7 @@ func TestSettle(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			cfg := DefaultConfig()
 			cfg.DataDir, cfg.NodeName, cfg.NodeIP = t.TempDir(), "n1", netip.MustParseAddr("192.0.2.10")
-			if err := cfg.saveNodeIPs(cfg.nodeIPs()); err != nil { // a stand-in would have it
+			if err := cfg.saveNodeIPs(cfg.nodeIPs()); err != nil { // the stand-in interface would have this address
 				t.Fatal(err)
 			}
 			test.change(&cfg)

@@ -19,7 +19,7 @@ func TestValidate(t *testing.T) {
 	tests := []struct {
 		name   string
 		change func(*Config)
-		want   string // part of the error
+		want   string // substring of the error
 	}{
 		{"relative data dir", func(c *Config) { c.DataDir = "x" }, "--data-dir"},
 		{"node name", func(c *Config) { c.NodeName = "Not A Name" }, "--node-name"},
@@ -124,10 +124,10 @@ func TestDualStackAddresses(t *testing.T) {
 	}
 	cfg.DataDir = t.TempDir()
 	if err := cfg.completeNodeIPs(); err != nil || cfg.NodeIP2 != netip.MustParseAddr("2001:db8::1") {
-		t.Errorf("addresses that were given changed: %v, %v", cfg.nodeIPs(), err)
+		t.Errorf("explicitly configured addresses changed: %v, %v", cfg.nodeIPs(), err)
 	}
 	if got := cfg.savedNodeIPs(); fmt.Sprint(got) != fmt.Sprint(cfg.nodeIPs()) {
-		t.Errorf("addresses %v come back as %v", cfg.nodeIPs(), got)
+		t.Errorf("addresses %v were read back as %v", cfg.nodeIPs(), got)
 	}
 }
 

@@ -117,7 +117,7 @@ func put(t *testing.T, db *store.Store, key, value string) {
 	}
 }
 
-// content returns everything that a backup of the store would hold, except Moot's own keys.
+// content returns everything that a backup of the store would contain, except Moot's own keys.
 func content(t *testing.T, db *store.Store) map[string]string {
 	t.Helper()
 	result, err := db.Range(t.Context(), store.RangeRequest{Key: []byte{0}, End: []byte{0}})
@@ -180,11 +180,11 @@ func TestControlTokens(t *testing.T) {
 		t.Errorf("revoke again: %v", err)
 	}
 	if _, err := d.CreateToken(t.Context(), NewToken{TTL: -time.Hour}); err == nil {
-		t.Error("a token that has expired already")
+		t.Error("created a token with a negative TTL")
 	}
 	d.control.open(nil)
 	if _, err := d.Tokens(t.Context()); err == nil {
-		t.Error("answers while the daemon stops")
+		t.Error("a request succeeded while the daemon was stopping")
 	}
 }
 
@@ -201,7 +201,7 @@ func TestControlFollows(t *testing.T) {
 		t.Errorf("error %v", err)
 	}
 	if got := strings.Join(said, "; "); got != "handing over; removing n3" {
-		t.Errorf("said %q", got)
+		t.Errorf("reported %q", got)
 	}
 	s, err := d.RotateKeys(t.Context())
 	if err != nil || s.Stage != rotation.StageTrust {

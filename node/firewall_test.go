@@ -20,13 +20,13 @@ func TestCheckFirewall(t *testing.T) {
 		t.Skipf("no network namespace: %v", err)
 	}
 	if f := checkFirewall(DefaultConfig()); f.Severity != OK || f.Detail != "lets pods pass" {
-		t.Errorf("an open host: %+v", f)
+		t.Errorf("without a firewall: %+v", f)
 	}
 	rules := "add table inet filter; add chain inet filter input { type filter hook input priority filter; policy drop; }"
 	if out, err := exec.CommandContext(t.Context(), "nft", rules).CombinedOutput(); err != nil {
 		t.Skipf("nft: %v: %s", err, out)
 	}
 	if f := checkFirewall(DefaultConfig()); !strings.Contains(f.Detail, "inet filter input (policy drop)") {
-		t.Errorf("a firewall that drops: %+v", f)
+		t.Errorf("with a firewall that drops packets: %+v", f)
 	}
 }

@@ -14,7 +14,7 @@ import (
 // Requests within the cluster never use a proxy.
 func TestBypassProxy(t *testing.T) {
 	const child = "MOOT_TEST_BYPASS"
-	if os.Getenv(child) == "" { // net/http reads the environment once in a process
+	if os.Getenv(child) == "" { // net/http reads the environment once per process
 		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestBypassProxy$", "-test.v")
 		cmd.Env = append(os.Environ(), child+"=1", "HTTPS_PROXY=http://192.0.2.9:3128", "no_proxy=intranet.example, 203.0.113.0/28")
 		if out, err := cmd.CombinedOutput(); err != nil {
@@ -28,7 +28,7 @@ func TestBypassProxy(t *testing.T) {
 	if err := cfg.bypassProxy(); err != nil {
 		t.Fatal(err)
 	}
-	clients := utilnet.SetTransportDefaults(&http.Transport{}).Proxy // as client-go makes them
+	clients := utilnet.SetTransportDefaults(&http.Transport{}).Proxy // as client-go creates them
 	for _, c := range []struct {
 		url            string
 		daemon, client bool // whether they use the proxy
@@ -57,7 +57,7 @@ func TestBypassProxy(t *testing.T) {
 			want bool
 		}{"the daemon": {http.ProxyFromEnvironment, c.daemon}, "a client": {clients, c.client}} {
 			if got, err := proxy.of(req); err != nil || (got != nil) != proxy.want {
-				t.Errorf("%s asks %s through %v, %v", who, c.url, got, err)
+				t.Errorf("%s requests %s through proxy %v, %v", who, c.url, got, err)
 			}
 		}
 	}

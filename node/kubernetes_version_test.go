@@ -28,7 +28,7 @@ func TestRaiseKubernetes(t *testing.T) {
 		}
 	}
 	if kept, err := a.cfg.loadMembership(); err != nil || kept.Kubernetes != api.Minor() {
-		t.Errorf("kept %+v, %v", kept, err)
+		t.Errorf("saved %+v, %v", kept, err)
 	}
 }
 

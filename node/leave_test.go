@@ -14,15 +14,15 @@ func TestRecreateNode(t *testing.T) {
 		ObjectMeta: metav1.ObjectMeta{Name: "n1", UID: "first", Labels: map[string]string{"disk": "ssd"}},
 		Spec:       corev1.NodeSpec{Unschedulable: true},
 	})
-	for _, name := range []string{"n1", "n2"} { // one that runs no kubelet has none
+	for _, name := range []string{"n1", "n2"} { // a member without a kubelet has no Node
 		node, err := takeNode(t.Context(), client, name)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if list, err := client.CoreV1().Nodes().List(t.Context(), metav1.ListOptions{}); err != nil || name == "n1" && len(list.Items) != 0 {
-			t.Errorf("%s was not taken: %v, %v", name, list.Items, err)
+			t.Errorf("Node %s was not removed: %v, %v", name, list.Items, err)
 		}
-		for range 2 { // also where the kubelet was quicker
+		for range 2 { // must also work if the kubelet registered first
 			if err := recreateNode(t.Context(), client, node); err != nil {
 				t.Fatal(err)
 			}

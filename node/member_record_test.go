@@ -18,7 +18,7 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// alone is a cluster of one: a real store, a real agent on loopback.
+// alone is a single-node cluster with a real store and a real agent on loopback.
 type alone struct {
 	*Node
 	replica *replica
@@ -82,7 +82,7 @@ func TestNumberGivenTwice(t *testing.T) {
 	}
 	a.enroll(t, gossip.MemberRecord{Name: "n0", Number: firstNumber, Machine: "x", Joined: time.Now().Add(time.Hour)})
 	if err := a.register(t.Context(), a.replica, a.member); err != nil || a.member.Number != firstNumber {
-		t.Errorf("the older gave way: %d, %v", a.member.Number, err)
+		t.Errorf("the older member changed its number: %d, %v", a.member.Number, err)
 	}
 	a.enroll(t, gossip.MemberRecord{Name: "n2", Number: firstNumber, Machine: "x", Joined: time.Now().Add(-time.Hour)})
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
@@ -90,11 +90,11 @@ func TestNumberGivenTwice(t *testing.T) {
 	}
 	number := a.member.Number
 	if number == firstNumber {
-		t.Fatal("the younger did not give way")
+		t.Fatal("the younger member kept its number")
 	}
 	put(t, a.replica.db, "/registry/x", "1")
 	if got := crdt.Revision(a.replica.db.Revision()).Node(); got != number {
-		t.Errorf("revisions are of node %d, want %d", got, number)
+		t.Errorf("revisions carry node number %d, want %d", got, number)
 	}
 	if saved, err := a.cfg.loadMembership(); err != nil || saved.Number != number {
 		t.Errorf("the next start would take number %d: %v", saved.Number, err)
@@ -131,7 +131,7 @@ func TestRemovedWhileItRan(t *testing.T) {
 	}
 	a.enroll(t, gossip.MemberRecord{Name: "n1", Number: 7, Machine: "another", Joined: time.Now()})
 	if err := a.register(t.Context(), a.replica, a.member); !isRemoved(err) {
-		t.Errorf("with its name given away: %v", err)
+		t.Errorf("after another machine took its name: %v", err)
 	}
 }
 
@@ -161,6 +161,6 @@ func TestNoClusterIsCreatedWithForeignKeys(t *testing.T) {
 		t.Errorf("error %v", err)
 	}
 	if m, err := n.cfg.loadMembership(); err != nil || m != nil {
-		t.Errorf("a member of %+v, %v", m, err)
+		t.Errorf("got membership %+v, %v; want none", m, err)
 	}
 }

@@ -31,13 +31,13 @@ func TestFirstNodeCreatesCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	if m.Number != firstNumber || !m.Complete || !n.newCluster {
-		t.Errorf("membership %+v, founds %v", m, n.newCluster)
+		t.Errorf("membership %+v, newCluster %v", m, n.newCluster)
 	}
 	// The next start restores all settings without any flags.
 	cfg.ClusterDomain = DefaultConfig().ClusterDomain
 	n = newTestNode(cfg)
 	if m, err = n.enterCluster(t.Context()); err != nil || n.newCluster {
-		t.Fatalf("second start: %v, founds %v", err, n.newCluster)
+		t.Fatalf("second start: %v, newCluster %v", err, n.newCluster)
 	}
 	if n.cfg.ClusterDomain != "shop.example" || m.ClusterDomain != "shop.example" {
 		t.Errorf("the cluster's domain became %s", n.cfg.ClusterDomain)
@@ -68,7 +68,7 @@ func TestMemberKeepsItsName(t *testing.T) {
 	if _, err := newTestNode(cfg).enterCluster(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	cfg.NodeName = "" // and the host may be called otherwise by now
+	cfg.NodeName = "" // the host name may have changed
 	if err := cfg.Complete(); err != nil || cfg.NodeName != "n1" {
 		t.Errorf("name %q, %v", cfg.NodeName, err)
 	}
@@ -78,11 +78,11 @@ func TestNodeThatLeftDoesNotStart(t *testing.T) {
 	cfg := memberConfig(t)
 	m := cfg.newMembership(firstNumber)
 	if err := cfg.saveMembership(m); err != nil || cfg.HasLeft() {
-		t.Fatalf("a member has left: %v, %v", cfg.HasLeft(), err)
+		t.Fatalf("HasLeft before leaving: %v, %v", cfg.HasLeft(), err)
 	}
 	m.Left = true
 	if err := cfg.saveMembership(m); err != nil || !cfg.HasLeft() {
-		t.Fatalf("it has not left: %v", err)
+		t.Fatalf("HasLeft is false after leaving: %v", err)
 	}
 	if _, err := newTestNode(cfg).enterCluster(t.Context()); !errors.Is(err, ErrLeft) {
 		t.Errorf("got %v, want ErrLeft", err)
@@ -99,7 +99,7 @@ func TestNoClusterIsFoundedOverAnOldOne(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	if cfg.IsMember() {
-		t.Error("a cluster was founded")
+		t.Error("a cluster was created")
 	}
 }
 

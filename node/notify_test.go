@@ -29,7 +29,7 @@ func listenAsSystemd(t *testing.T) *systemd {
 	return &systemd{t: t, conn: conn, path: path}
 }
 
-// next is the next message, as its assignments.
+// next returns the assignments in the next message.
 func (s *systemd) next() []string {
 	s.t.Helper()
 	if err := s.conn.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {

@@ -84,7 +84,7 @@ func TestOrphans(t *testing.T) {
 		}
 	}
 	if len(seen) != 0 || count() != before-int64(len(orphans)) {
-		t.Errorf("in the end: %v; %d keys, %d before", seen, count(), before)
+		t.Errorf("after the last sweep: %v; %d keys, %d before", seen, count(), before)
 	}
 	conflicts, err := db.Conflicts(t.Context())
 	if err != nil {

@@ -17,10 +17,10 @@ func TestWithPodCIDRs(t *testing.T) {
 		t.Errorf("Node became\n%s want\n%s", got, want)
 	}
 	if _, err := withPodCIDRs([]byte(stored), []string{"10.42.2.0/24"}, []string{"10.42.7.0/24"}); !errors.Is(err, errPodCIDRsMoved) {
-		t.Errorf("error %v for a Node that has others", err)
+		t.Errorf("got %v for a Node with other pod CIDRs, want errPodCIDRsMoved", err)
 	}
 	if _, err := withPodCIDRs([]byte("k8s\x00"), nil, []string{"10.42.7.0/24"}); err == nil {
-		t.Error("bytes that are no JSON were edited")
+		t.Error("invalid JSON was edited")
 	}
 	if _, err := withPodCIDRs([]byte(`{"spec":{}}`), []string{"10.42.7.0/24"}, []string{"10.42.8.0/24"}); err == nil {
 		t.Error("a Node without networks was changed")

@@ -14,16 +14,16 @@ func TestListens(t *testing.T) {
 		}
 		port := l.Addr().(*net.TCPAddr).Port
 		if !listens(os.Getpid(), port) {
-			t.Errorf("%s: this process has port %d, and is not found", address, port)
+			t.Errorf("%s: this process listens on port %d but was not found", address, port)
 		}
 		if listens(os.Getppid(), port) {
-			t.Errorf("%s: another process is said to have port %d", address, port)
+			t.Errorf("%s: another process is reported as listening on port %d", address, port)
 		}
 		if err := l.Close(); err != nil {
 			t.Fatal(err)
 		}
 		if listens(os.Getpid(), port) {
-			t.Errorf("%s: port %d is closed, and still found", address, port)
+			t.Errorf("%s: port %d is closed but was still found", address, port)
 		}
 	}
 }

@@ -71,7 +71,7 @@ func startShim(t *testing.T, socket string) *exec.Cmd {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	go func() { _ = cmd.Wait() }() // or it would stay, as a zombie
+	go func() { _ = cmd.Wait() }() // otherwise it would remain as a zombie
 	return cmd
 }
 
@@ -181,10 +181,10 @@ func TestResetRemovesTheNode(t *testing.T) {
 		"/var/log/pods/shop/0.log", "/opt/cni/bin/moot", "/etc/cni/net.d/10-moot.conflist", "/run/moot/moot.sock",
 		"/run/moot/default-audit-policy.yaml",
 	}
-	if !exists("/etc/cni") { // nor can it be made here without leaving it on the machine
+	if !exists("/etc/cni") { // creating it here would leave it on the host
 		ours = slices.DeleteFunc(ours, func(path string) bool { return strings.HasPrefix(path, "/etc/") })
 	}
-	later := []string{"/var/lib/moot/images/app.tar", "/var/lib/kubelet/config.json"} // by users
+	later := []string{"/var/lib/moot/images/app.tar", "/var/lib/kubelet/config.json"} // added by users
 	theirs = append(theirs, later...)
 	writeFiles(t, slices.Concat(ours, later)...)
 	mount(t, "/var/disk", "/var/lib/moot/volumes/pvc-1/disk", "", unix.MS_BIND)
@@ -204,7 +204,7 @@ func TestResetRemovesTheNode(t *testing.T) {
 		}
 	}
 	if missing := slices.DeleteFunc(visible, exists); len(missing) > 0 {
-		t.Errorf("to list deleted %q", missing)
+		t.Errorf("listing deleted %q", missing)
 	}
 	if err := r.Run(t.Context(), func(string) {}); err != nil {
 		t.Fatal(err)

@@ -34,7 +34,7 @@ func TestRestoreLargeObjects(t *testing.T) {
 	}
 	d.controls.Store = d.db
 	if err := d.Restore(t.Context(), living, false, func(string) {}); err != nil {
-		t.Errorf("into the living: %v", err)
+		t.Errorf("restore into a running cluster: %v", err)
 	}
 	wantContent(t, d.db, want)
 

@@ -26,10 +26,10 @@ func TestLabelRole(t *testing.T) {
 			t.Errorf("%s has labels %v, want %s=%q", name, node.Labels, roleLabel, want)
 		}
 		if name == "new" && node.Labels["disk"] != "ssd" {
-			t.Error("other labels are gone")
+			t.Error("other labels were removed")
 		}
 	}
 	if err := labelRole(t.Context(), client, "unregistered"); !apierrors.IsNotFound(err) {
-		t.Errorf("a Node that is not there: %v, want not found, so that it is tried again", err)
+		t.Errorf("missing Node: got %v, want not found so that the update is retried", err)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/mootkube/moot/gossip/primary"
 )
 
-// Every later version has to read this.
+// Every later version must be able to read this format.
 const storedPrimary = `{"promised":{"number":7,"leader":"a"},"record":{"term":{"number":7,"leader":"a"},"formed":true,
 "components":[{"members":[{"name":"n1","id":"a","stopsWithinNs":12000000000}],"decider":"a"}],
 "absent":[{"name":"n2","id":"b"}],"parked":[{"name":"n3","id":"c","identities":["ns/db-0"]}]}}`

@@ -33,7 +33,7 @@ func TestCheckRuntime(t *testing.T) {
 	}
 }
 
-// TestRuntimeByAnotherPath has a socket below a link, as /var/run is one.
+// TestRuntimeByAnotherPath uses a socket path that goes through a symlink, such as /var/run.
 func TestRuntimeByAnotherPath(t *testing.T) {
 	dir := t.TempDir()
 	real, link := filepath.Join(dir, "run"), filepath.Join(dir, "var-run")
@@ -43,6 +43,6 @@ func TestRuntimeByAnotherPath(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.RuntimeEndpoint = "unix://" + filepath.Join(link, "crio.sock")
 	if got, want := cfg.externalRuntime(), filepath.Join(real, "crio.sock"); got != want {
-		t.Errorf("it is at %s, want %s", got, want)
+		t.Errorf("the socket is at %s, want %s", got, want)
 	}
 }

@@ -44,7 +44,7 @@ func TestSchemasFollowDefinitions(t *testing.T) {
 			select {
 			case <-tick.C:
 			case <-late:
-				t.Fatalf("the kind stays known=%v", !known)
+				t.Fatalf("timed out: the kind still has known=%v", !known)
 			}
 		}
 	}

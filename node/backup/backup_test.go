@@ -95,7 +95,7 @@ func TestRoundTrip(t *testing.T) {
 			}
 		}
 		if _, _, err := r.Next(); !errors.Is(err, io.EOF) {
-			t.Errorf("after the last: %v", err)
+			t.Errorf("after the last entry: %v", err)
 		}
 		s, err := Verify(bytes.NewReader(data))
 		if err != nil || s.Keys != int64(len(entries)) {
@@ -124,10 +124,10 @@ func TestDamageIsNoticed(t *testing.T) {
 		}
 	}
 	if _, err := Verify(bytes.NewReader(append(bytes.Clone(data), "more"...))); !errors.Is(err, ErrDamaged) {
-		t.Errorf("with something after its end: %v", err)
+		t.Errorf("with trailing data: %v", err)
 	}
 	if _, err := Verify(bytes.NewReader(append(bytes.Clone(data), data[len(magic):]...))); !errors.Is(err, ErrDamaged) {
-		t.Errorf("with itself after its end: %v", err)
+		t.Errorf("with a second copy appended: %v", err)
 	}
 }
 
@@ -165,7 +165,7 @@ func TestOtherFiles(t *testing.T) {
 func TestWriterRefuses(t *testing.T) {
 	m := material(t)
 	if _, err := NewWriter(io.Discard, header(), pki.Material{}); err == nil {
-		t.Error("a backup without keys")
+		t.Error("NewWriter accepted empty key material")
 	}
 	w, err := NewWriter(io.Discard, header(), m)
 	if err != nil {
@@ -175,10 +175,10 @@ func TestWriterRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := w.Put([]byte("a"), nil); err == nil {
-		t.Error("keys out of order")
+		t.Error("Put accepted keys out of order")
 	}
 	if err := w.Close(); err == nil {
-		t.Error("closed after a failure")
+		t.Error("Close succeeded after a failed Put")
 	}
 	full := errors.New("disk full")
 	if _, err := NewWriter(failing{full}, header(), m); !errors.Is(err, full) {
@@ -190,7 +190,7 @@ type failing struct{ err error }
 
 func (f failing) Write([]byte) (int, error) { return 0, f.err }
 
-// FuzzVerify gives the reader what may stand inside an intact zstd stream.
+// FuzzVerify feeds the reader arbitrary content inside an intact zstd stream.
 func FuzzVerify(f *testing.F) {
 	data := write(f, material(f), some(3))
 	dec, err := zstd.NewReader(bytes.NewReader(data[len(magic):]))

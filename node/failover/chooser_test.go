@@ -22,7 +22,7 @@ func TestFirstOf(t *testing.T) {
 	tests := []struct {
 		name    string
 		answers []answer
-		want    int // which is taken, 0 for none
+		want    int // number of the chosen server, 0 for none
 		after   time.Duration
 		tried   int
 	}{
@@ -71,7 +71,7 @@ func TestFirstOf(t *testing.T) {
 	}
 }
 
-// answer is what a server does some time after it was asked.
+// answer is a server's response and the delay before it.
 type answer struct {
 	after time.Duration
 	err   error

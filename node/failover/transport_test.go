@@ -108,7 +108,7 @@ func (s *server) requests() []string {
 	return slices.Clone(s.seen)
 }
 
-// client is that of the administrator's kubeconfig, for the first of servers.
+// client returns the client configuration of the admin kubeconfig, pointed at the first of servers.
 func (c *cluster) client(servers ...netip.AddrPort) (config *rest.Config, told *[]netip.AddrPort) {
 	c.Helper()
 	config, err := clientcmd.BuildConfigFromFlags("https://"+servers[0].String(), c.first.Admin)
@@ -147,7 +147,7 @@ func (c *cluster) wantAnswer(config *rest.Config, from, body string) {
 	}
 }
 
-// silent accepts connections and says nothing, as a daemon that is starting.
+// silent accepts connections and never responds, like a daemon that is starting.
 func silent(t *testing.T) netip.AddrPort {
 	t.Helper()
 	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -194,7 +194,7 @@ func TestServerDiesBetweenRequests(t *testing.T) {
 	n1, n2 := c.serve("n1"), c.serve("n2")
 	config, told := c.client(n1.addr, n2.addr)
 	config.NextProtos = []string{"http/1.1"}
-	n1.Config.SetKeepAlivesEnabled(false) // else the second request may be under way before the end is noticed
+	n1.Config.SetKeepAlivesEnabled(false) // otherwise the second request may race with the close
 	c.wantAnswer(config, "n1", "one")
 	n1.Close()
 	c.wantAnswer(config, "n2", "two")
@@ -210,7 +210,7 @@ func TestNoServerAnswers(t *testing.T) {
 	for range 2 {
 		_, err := send(t.Context(), config, http.MethodGet, "")
 		if !errors.Is(err, syscall.ECONNREFUSED) || !strings.Contains(err.Error(), first.String()) {
-			t.Errorf("error %v, want this node's own", err)
+			t.Errorf("error %v, want the error from this node's server", err)
 		}
 	}
 	if len(*told) > 0 {
@@ -218,8 +218,8 @@ func TestNoServerAnswers(t *testing.T) {
 	}
 }
 
-// Connections that are upgraded, as for exec and port-forward, are made by dialers
-// that a client's configuration does not reach.
+// Upgraded connections, as for exec and port-forward, use dialers that ignore a client's
+// configuration.
 func TestUpgradesGoToTheServerThatAnswers(t *testing.T) {
 	c := newCluster(t)
 	n2 := c.serve("n2")

@@ -18,12 +18,12 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// fake is a fence that only notes what it would do to a machine.
+// fake is a fence that only records what it would do to a machine.
 type fake struct {
 	fence
 	actions []string
 	dead    bool  // the pods have no processes
-	failure error // of feed and reboot
+	failure error // returned by feed and reboot
 }
 
 func newFake() *fake {

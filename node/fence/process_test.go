@@ -23,7 +23,7 @@ const (
 	daemonRole = "fence-test-daemon"
 )
 
-// A cgroup hierarchy is known by a file in its root.
+// A cgroup hierarchy is identified by a file in its root.
 var hierarchies = map[string][]string{
 	"v2": {"/sys/fs/cgroup/cgroup.controllers", "/sys/fs/cgroup/unified/cgroup.controllers"},
 	"v1": {"/sys/fs/cgroup/pids/tasks"},
@@ -39,7 +39,7 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(1)
 	case podRole:
-		_, _ = io.Copy(io.Discard, os.Stdin) // ends with the test at the latest
+		_, _ = io.Copy(io.Discard, os.Stdin) // exits when the test ends, at the latest
 	default:
 		m.Run()
 	}
@@ -97,7 +97,7 @@ func startPodIn(t *testing.T, root string) realPod {
 	}
 	container := filepath.Join(dir, "container")
 	t.Cleanup(func() {
-		_ = os.Remove(container) // the next line fails then
+		_ = os.Remove(container) // if this fails, so does the next line
 		must(t, os.Remove(dir))
 	})
 	must(t, os.Mkdir(container, 0o755))
@@ -118,7 +118,7 @@ func (p realPod) awaitKill(t *testing.T) {
 	}
 }
 
-// fenceDir returns a directory whose fence ends with the test.
+// fenceDir returns a directory whose fence is stopped when the test ends.
 func fenceDir(t *testing.T) string {
 	dir := t.TempDir()
 	t.Cleanup(func() { must(t, Stop(context.WithoutCancel(t.Context()), dir)) })
@@ -175,7 +175,7 @@ func TestOneFencePerDirectory(t *testing.T) {
 		})
 	}
 	group.Wait()
-	must(t, command(t, Name, dir).Run()) // a second fence ends at once
+	must(t, command(t, Name, dir).Run()) // a second fence exits immediately
 	must(t, Ensure(t.Context(), filepath.Join(dir, "never started"), dir))
 }
 
@@ -192,7 +192,7 @@ func TestEnsureReplacesADeadFence(t *testing.T) {
 	}
 	must(t, Ensure(t.Context(), program(t), dir))
 	if !Running(dir) {
-		t.Error("no fence runs")
+		t.Error("no fence is running")
 	}
 }
 
@@ -201,8 +201,8 @@ func TestFenceEndsWithoutPods(t *testing.T) {
 	saveLease(t, dir, time.Hour, idle)
 	must(t, Ensure(t.Context(), program(t), dir))
 	saveLease(t, dir, time.Hour)
-	eventually(t, "the fence has ended", func() bool { return !Running(dir) })
-	must(t, Ensure(t.Context(), program(t), dir)) // the last pod may go at any time
+	eventually(t, "the fence has exited", func() bool { return !Running(dir) })
+	must(t, Ensure(t.Context(), program(t), dir)) // the last pod may be removed at any time
 }
 
 func TestEnsureTakesRelativePaths(t *testing.T) {
@@ -217,7 +217,7 @@ func TestEnsureTakesRelativePaths(t *testing.T) {
 func TestEnsureSaysWhyItFailed(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing")
 	if err := Ensure(t.Context(), missing, t.TempDir()); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("without a program: %v", err)
+		t.Errorf("without a binary: %v", err)
 	}
 	if err := Ensure(t.Context(), program(t), missing); err == nil || !strings.Contains(err.Error(), "exit status 1") {
 		t.Errorf("without a directory: %v", err)
@@ -228,7 +228,7 @@ func TestFenceReportsADamagedFile(t *testing.T) {
 	dir := fenceDir(t)
 	must(t, os.WriteFile(filepath.Join(dir, stateFile), []byte("{"), 0o600))
 	must(t, Ensure(t.Context(), program(t), dir))
-	eventually(t, "the fence reports it", func() bool { return strings.Contains(Problem(dir), "damaged") })
+	eventually(t, "the fence reports the damage", func() bool { return strings.Contains(Problem(dir), "damaged") })
 	saveLease(t, dir, time.Hour, idle)
 	eventually(t, "the problem is gone", func() bool { return Running(dir) && Problem(dir) == "" })
 }

@@ -49,16 +49,16 @@ func FuzzServe(f *testing.F) {
 		f.Fatal(err)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m.clock.add(time.Minute) // no source has tried too often
+		m.clock.add(time.Minute) // avoids the rate limit
 		client, remote := net.Pipe()
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
 			server.Serve(remote)
 		}()
-		go func() { // the member may hang up before all is read
+		go func() { // the member may close the connection before it has read everything
 			_, _ = client.Write(data)
-			_, _ = client.Write(make([]byte, maxRequestBytes)) // whatever length it claimed
+			_, _ = client.Write(make([]byte, maxRequestBytes)) // enough for any length that the request declared
 			_ = client.Close()
 		}()
 		var a answer
@@ -66,7 +66,7 @@ func FuzzServe(f *testing.F) {
 		_ = client.Close()
 		<-done
 		if err == nil && a.Grant != nil {
-			t.Error("a stranger was admitted")
+			t.Error("an unauthenticated sender was admitted")
 		}
 	})
 }

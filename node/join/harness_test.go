@@ -22,7 +22,7 @@ type member struct {
 	clock    *clock
 	log      *logs
 	keys     *pki.Bundle
-	dir      string // of the keys
+	dir      string // directory of the keys
 	identity *pki.PeerIdentity
 	store    *store.Store
 	tokens   *Tokens
@@ -30,10 +30,10 @@ type member struct {
 	live     []Live
 	cfg      Config
 	address  string
-	stop     func() // ends the serving; every connection has been answered then
+	stop     func() // stops the server and waits until every connection is answered
 }
 
-// clock is a time that tests set.
+// clock is a fake clock that tests set.
 type clock struct {
 	mu sync.Mutex
 	at time.Time
@@ -51,7 +51,7 @@ func (c *clock) add(d time.Duration) {
 	c.at = c.at.Add(d)
 }
 
-// logs keeps what was logged.
+// logs collects log output.
 type logs struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -168,7 +168,7 @@ func (m *member) serve() {
 	m.t.Cleanup(m.stop)
 }
 
-// adopt takes the member through a stage of a rotation.
+// adopt applies one stage of a rotation to the member.
 func (m *member) adopt(keys []byte) {
 	m.t.Helper()
 	if err := pki.AdoptPeers(m.dir, keys, "n1", time.Now()); err != nil {
@@ -189,7 +189,7 @@ func (m *member) token(ttl time.Duration) Token {
 	return token
 }
 
-// dialer asks to join as a machine that is in order.
+// dialer returns a Dialer with a valid join request.
 func (m *member) dialer(token Token) *Dialer {
 	return &Dialer{
 		Token: token, Now: m.clock.now,

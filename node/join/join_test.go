@@ -30,7 +30,7 @@ func TestJoin(t *testing.T) {
 		t.Errorf("peers %v", grant.Peers)
 	}
 
-	// The machine is a member with it: both sides trust each other's certificates.
+	// The grant makes the machine a member: both sides trust each other's certificates.
 	dir := t.TempDir()
 	if err := pki.Import(dir, grant.Material); err != nil {
 		t.Fatal(err)
@@ -41,7 +41,7 @@ func TestJoin(t *testing.T) {
 	}
 	wantMutualTrust(t, m.identity, theirs)
 
-	// It may ask again, as after a crash, and is the same member.
+	// The machine may ask again, for example after a crash, and remains the same member.
 	again, err := m.dialer(token).Do(t.Context(), m.address)
 	if err != nil {
 		t.Fatal(err)
@@ -218,7 +218,7 @@ func TestRefusals(t *testing.T) {
 				t.Fatalf("granted %v, error %v", grant != nil, err)
 			}
 			if Temporary(err) != (tt.reason == ReasonInternal) {
-				t.Errorf("worth another try: %v", Temporary(err))
+				t.Errorf("Temporary(err) = %v, want the opposite", Temporary(err))
 			}
 			if refusal.Reason != tt.reason {
 				t.Errorf("refused for %s, want %s: %v", refusal.Reason, tt.reason, refusal)
@@ -230,13 +230,13 @@ func TestRefusals(t *testing.T) {
 			}
 			if tt.reason != ReasonInternal {
 				if log := m.log.String(); !strings.Contains(log, strings.Trim(strconv.Quote(refusal.Text), `"`)) {
-					t.Errorf("the member logged other words than %q:\n%s", refusal.Text, log)
+					t.Errorf("the member did not log the text %q:\n%s", refusal.Text, log)
 				}
 				if members, err := m.registry.List(t.Context()); err != nil || len(members) != 1 {
 					t.Errorf("members %v: %v", members, err)
 				}
 			} else if !strings.Contains(m.log.String(), "disk on fire") {
-				t.Errorf("the member did not log why:\n%s", m.log)
+				t.Errorf("the member did not log the reason:\n%s", m.log)
 			}
 			wantNoSecrets(t, m, d.Token)
 		})
@@ -300,17 +300,17 @@ func TestRejoinOfALiveMember(t *testing.T) {
 	if _, err := d.Do(t.Context(), m.address); err != nil {
 		t.Fatal(err)
 	}
-	// Its death has not been noticed yet: the same machine at the same address.
+	// The same machine rejoins from the same address before its failure has been detected.
 	m.live = append(m.live, Live{Name: "n2", Address: d.Request.Address})
 	if _, err := d.Do(t.Context(), m.address); err != nil {
 		t.Errorf("the same machine: %v", err)
 	}
-	// A copy of its data directory elsewhere.
+	// A copy of its data directory joins from another address.
 	d.Request.Address = netip.MustParseAddrPort("192.0.2.3:7443")
 	if _, err := d.Do(t.Context(), m.address); err == nil || !strings.Contains(err.Error(), "live member") {
 		t.Errorf("a copy: %v", err)
 	}
-	// Once dead and gone, the same machine may come back elsewhere.
+	// Once the member is no longer live, the same machine may rejoin from another address.
 	m.live = m.live[:1]
 	if _, err := d.Do(t.Context(), m.address); err != nil {
 		t.Errorf("the same machine at another address: %v", err)
@@ -398,7 +398,8 @@ func TestTooManyAttempts(t *testing.T) {
 	if refusal, ok := errors.AsType[*Refusal](err); !ok || refusal.Reason != ReasonBusy || !Temporary(err) {
 		t.Errorf("after %d attempts: %v", attemptBurst, err)
 	}
-	// The member's clock stands still: one line in all of this second.
+	// The member's clock is frozen, so all attempts fall within one second and produce one log
+	// line.
 	if lines := strings.Count(m.log.String(), "\n"); lines != 1 {
 		t.Errorf("%d log lines:\n%s", lines, m.log)
 	}

@@ -53,10 +53,10 @@ func TestTooManyNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := r.ShareNames(t.Context(), Self{Name: "n2", Machine: "two"}, []string{"one.example.org"}); err == nil {
-		t.Error("one more was taken")
+		t.Error("a name beyond the limit was accepted")
 	}
 	if err := r.ShareNames(t.Context(), Self{Name: "n2", Machine: "two"}, many[:1]); err != nil {
-		t.Errorf("one that is there already: %v", err)
+		t.Errorf("a name that is already shared: %v", err)
 	}
 	if got, err := r.Names(t.Context()); err != nil || !slices.Equal(got, many) {
 		t.Errorf("%d names, %v", len(got), err)

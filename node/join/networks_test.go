@@ -18,7 +18,7 @@ func TestNetworks(t *testing.T) {
 		}
 		var s Settings
 		if err := json.Unmarshal(raw, &s); err != nil || s.ClusterCIDR != n || s.ServiceCIDR.IsValid() {
-			t.Errorf("%s came back as %+v, %v", raw, s, err)
+			t.Errorf("%s was read back as %+v, %v", raw, s, err)
 		}
 	}
 	for _, text := range []string{"", "x", "10.42.0.0/16,", "10.42.0.0/16,10.44.0.0/16", "fd42::/48,fd43::/48", "10.42.0.0/16,fd42::/48,fd43::/48"} {
@@ -26,7 +26,7 @@ func TestNetworks(t *testing.T) {
 			t.Errorf("%q became %q", text, n)
 		}
 	}
-	// What members wrote when there was one family only.
+	// The format written by versions that support only one address family.
 	var s Settings
 	if err := json.Unmarshal([]byte(`{"clusterCIDR":"10.42.0.0/16","serviceCIDR":"10.43.0.0/16"}`), &s); err != nil {
 		t.Fatal(err)
@@ -37,6 +37,6 @@ func TestNetworks(t *testing.T) {
 	both, _ := ParseNetworks("10.42.0.0/16,fd42::/48")
 	other, _ := ParseNetworks("10.43.0.0/16,fd42::/112")
 	if !both.Overlaps(other) || both.Overlaps(Networks{First: netip.MustParsePrefix("10.43.0.0/16")}) {
-		t.Error("overlaps are not seen, or where there are none")
+		t.Error("Overlaps missed an overlap or reported a false one")
 	}
 }

@@ -31,7 +31,7 @@ func TestSettle(t *testing.T) {
 	r := NewRegistry(openStore(t), func() time.Time { return now })
 	self := Self{Name: "n1", Machine: "mine", Address: netip.MustParseAddrPort("192.0.2.1:7443"), API: 6443, Version: "0.1.0"}
 
-	// A cluster's first member that was killed before it was registered.
+	// The cluster's first member was killed before it wrote its member record.
 	reg, err := r.UpdateSelf(t.Context(), self, false)
 	if err != nil || reg.Number != firstNumber || reg.Machine == "mine" || !reg.Joined.Equal(now) {
 		t.Fatalf("first member %+v: %v", reg, err)
@@ -41,25 +41,25 @@ func TestSettle(t *testing.T) {
 		t.Errorf("at another address %+v: %v", reg, err)
 	}
 
-	// The other side of a partition gave our number to a machine too: the younger,
-	// by the time of joining, takes another.
+	// The other side of a partition gave our number to another machine. The member that joined
+	// later takes a new number.
 	register(t, r.store, gossip.MemberRecord{Name: "n0", Number: firstNumber, Machine: "x", Joined: now.Add(time.Hour)})
 	if reg, err = r.UpdateSelf(t.Context(), self, false); err != nil || reg.Number != firstNumber {
-		t.Errorf("the older gave way: %+v, %v", reg, err)
+		t.Errorf("the older member changed its number: %+v, %v", reg, err)
 	}
 	register(t, r.store, gossip.MemberRecord{Name: "n2", Number: firstNumber, Machine: "x", Joined: now.Add(-time.Hour)})
 	if reg, err = r.UpdateSelf(t.Context(), self, false); err != nil || reg.Number == firstNumber {
-		t.Errorf("the younger did not give way: %+v, %v", reg, err)
+		t.Errorf("the younger member kept its number: %+v, %v", reg, err)
 	}
 	moved := reg.Number
 	if reg, err = r.UpdateSelf(t.Context(), self, false); err != nil || reg.Number != moved {
 		t.Errorf("the number changed again: %+v, %v", reg, err)
 	}
 
-	// And our name, and theirs won.
+	// The other side also gave out our name, and its record won.
 	register(t, r.store, gossip.MemberRecord{Name: "n1", Number: 7, Machine: "theirs", Joined: now.Add(-time.Hour), Address: self.Address})
 	if _, err = r.UpdateSelf(t.Context(), self, false); !errors.Is(err, ErrNameTaken) {
-		t.Errorf("the name is another's: %v", err)
+		t.Errorf("got %v, want ErrNameTaken", err)
 	}
 	if removed, err := r.Remove(t.Context(), "n1"); err != nil || !removed {
 		t.Errorf("remove: %v, %v", removed, err)
@@ -87,7 +87,7 @@ func TestFreeNumber(t *testing.T) {
 		seen[number] = true
 		all = append(all, gossip.MemberRecord{Name: fmt.Sprintf("node-%d", i), Number: number})
 	}
-	// Two sides that know nothing of each other seldom choose the same.
+	// Two sides of a partition rarely choose the same number.
 	same := 0
 	for i := range 100 {
 		a, errA := freeNumber(fmt.Sprintf("left-%d", i), nil)
@@ -107,7 +107,7 @@ func TestFreeNumber(t *testing.T) {
 		full = append(full, gossip.MemberRecord{Number: crdt.NodeNumber(n + 1)})
 	}
 	if _, err := freeNumber("n", full); err == nil {
-		t.Error("a number of none left")
+		t.Error("got a number although none is free")
 	}
 	last, err := freeNumber("n", full[:math.MaxUint16-1])
 	if err != nil || last != math.MaxUint16 {
@@ -129,13 +129,14 @@ func TestTokensLast(t *testing.T) {
 	}
 	clock.add(time.Minute - time.Second)
 	if _, refusal, err := tokens.check(t.Context(), short.credential(), ""); refusal != nil || err != nil {
-		t.Errorf("just before its end: %v, %v", refusal, err)
+		t.Errorf("just before expiry: %v, %v", refusal, err)
 	}
 	clock.add(time.Second)
 	if _, refusal, err := tokens.check(t.Context(), short.credential(), ""); refusal == nil || refusal.Reason != ReasonExpired || err != nil {
-		t.Errorf("at its end: %v, %v", refusal, err)
+		t.Errorf("at expiry: %v, %v", refusal, err)
 	}
-	// Who has the id of an expired token, and no secret, does not learn that.
+	// A caller with the ID of an expired token but without its secret does not learn that it has
+	// expired.
 	if _, refusal, err := tokens.check(t.Context(), Secret(short.ID+"."+strings.Repeat("0", 32)), ""); refusal == nil || refusal.Reason != ReasonToken || err != nil {
 		t.Errorf("wrong secret: %v, %v", refusal, err)
 	}
@@ -143,7 +144,7 @@ func TestTokensLast(t *testing.T) {
 	if _, refusal, err := tokens.check(t.Context(), forever.credential(), ""); refusal != nil || err != nil {
 		t.Errorf("in a hundred years: %v, %v", refusal, err)
 	}
-	// Long expired tokens go with the next one made.
+	// Creating a token deletes tokens that expired long ago.
 	if _, _, err := tokens.Create(t.Context(), pin, 0, 0, ""); err != nil {
 		t.Fatal(err)
 	}
@@ -152,19 +153,19 @@ func TestTokensLast(t *testing.T) {
 		t.Errorf("tokens %+v: %v", list, err)
 	}
 	if err := tokens.Revoke(t.Context(), short.ID); !errors.Is(err, ErrNoToken) {
-		t.Errorf("revoke of none: %v", err)
+		t.Errorf("revoke a missing token: %v", err)
 	}
 	if err := tokens.Revoke(t.Context(), "../x"); !errors.Is(err, ErrNoToken) {
-		t.Errorf("revoke of nonsense: %v", err)
+		t.Errorf("revoke an invalid ID: %v", err)
 	}
 	if refusal, err := tokens.use(t.Context(), short.ID, "", ""); refusal == nil || refusal.Reason != ReasonToken || err != nil {
 		t.Errorf("use of a revoked token: %v, %v", refusal, err)
 	}
 	if _, _, err := tokens.Create(t.Context(), pin, -time.Second, 0, ""); err == nil {
-		t.Error("a token that has expired already")
+		t.Error("created a token with a negative TTL")
 	}
 	if _, _, err := tokens.Create(t.Context(), "none", 0, 0, ""); err == nil {
-		t.Error("a token without a pin")
+		t.Error("created a token without a valid pin")
 	}
 }
 
@@ -207,7 +208,7 @@ func TestMachine(t *testing.T) {
 		t.Errorf("a data directory's secret changed: %v", err)
 	}
 	if other, err := Machine(t.TempDir()); err != nil || other == first {
-		t.Errorf("another directory has the same: %v", err)
+		t.Errorf("another directory has the same secret: %v", err)
 	}
 }
 
@@ -220,14 +221,14 @@ func TestLimiter(t *testing.T) {
 		}
 	}
 	if l.allow("one more", now) {
-		t.Error("more sources than are remembered")
+		t.Error("allowed more sources than the limiter can track")
 	}
 	now = now.Add(attemptEvery)
 	if !l.allow("one more", now) {
-		t.Error("refused though the others have waited")
+		t.Error("a new source was refused after the other entries had expired")
 	}
 	if len(l.sources) > maxSources {
-		t.Errorf("%d sources are remembered", len(l.sources))
+		t.Errorf("%d sources are tracked", len(l.sources))
 	}
 }
 

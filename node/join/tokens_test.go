@@ -38,7 +38,7 @@ func TestLimitedUses(t *testing.T) {
 	for _, step := range []struct {
 		what string
 		*Dialer
-		want Reason // empty: it is let in
+		want Reason // empty if the machine is admitted
 	}{
 		{"a name that is taken", machine("n1", "a"), ReasonName},
 		{"the first machine", machine("n2", "b"), ""},
@@ -58,7 +58,7 @@ func TestLimitedUses(t *testing.T) {
 	wantNoSecrets(t, m, token)
 	for _, uses := range []int{-1, maxUses + 1} {
 		if _, _, err := m.tokens.Create(t.Context(), pin, 0, uses, ""); err == nil {
-			t.Errorf("a token for %d uses", uses)
+			t.Errorf("created a token for %d uses", uses)
 		}
 	}
 }
@@ -84,11 +84,11 @@ func TestLimitedUsesAtTheSameMoment(t *testing.T) {
 	}
 	joining.Wait()
 	if joined.Load() != uses {
-		t.Errorf("%d machines joined with a token for %d", joined.Load(), uses)
+		t.Errorf("%d machines joined with a token for %d uses", joined.Load(), uses)
 	}
 }
 
-// Each side of a partition counts for itself; afterwards the uses of both count.
+// Each side of a partition counts uses separately. After it heals, the uses of both sides count.
 func TestLimitedUsesAfterAPartition(t *testing.T) {
 	a, b := openStore(t), openStore(t)
 	left, right := NewTokens(a, time.Now), NewTokens(b, time.Now)
@@ -108,7 +108,7 @@ func TestLimitedUsesAfterAPartition(t *testing.T) {
 	}
 }
 
-// merge brings what one store has to another.
+// merge replicates one store's changes to another.
 func merge(t *testing.T, from, to *store.Store) {
 	t.Helper()
 	tail, err := from.Tail(t.Context(), to.Vector())
@@ -127,8 +127,8 @@ func merge(t *testing.T, from, to *store.Store) {
 	}
 }
 
-// Tokens of versions that did not know limited uses go on working, and such members
-// refuse a token with limited uses: they could not count.
+// Tokens from versions without use limits keep working. Members of those versions refuse a token
+// with a use limit, because they cannot count its uses.
 func TestTokensOfOlderVersions(t *testing.T) {
 	db := openStore(t)
 	tokens := NewTokens(db, time.Now)

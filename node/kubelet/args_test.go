@@ -50,7 +50,7 @@ func TestServerSettings(t *testing.T) {
 		"an idle disk":           s.NodeStatusReportFrequency.Duration == time.Hour,
 	} {
 		if !ok {
-			t.Errorf("not as wanted: %s", what)
+			t.Errorf("wrong setting: %s", what)
 		}
 	}
 }
@@ -62,7 +62,7 @@ func TestExtraArgs(t *testing.T) {
 		"--node-labels=tier=edge",
 		"feature-gates=KubeletInUserNamespace=true",
 		"maxParallelImagePulls=7",
-		// A dot in a map's key cannot be told from a level: the whole map it is.
+		// A dot in a map key looks like a level separator, so the whole map must be given.
 		"evictionHard={memory.available: 1Gi}",
 		"shutdownGracePeriod=30s",
 		"memorySwap.swapBehavior=NoSwap",
@@ -84,7 +84,7 @@ func TestExtraArgs(t *testing.T) {
 		"the rest stays":   s.ReadOnlyPort == 0 && !s.FailSwapOn && s.CgroupRoot == "/",
 	} {
 		if !ok {
-			t.Errorf("not as wanted: %s", what)
+			t.Errorf("wrong setting: %s", what)
 		}
 	}
 }
@@ -129,7 +129,7 @@ func TestFingerprintFollowsSettings(t *testing.T) {
 		t.Errorf("same settings, two fingerprints: %s, %s", a, b)
 	}
 	if a, b := print(), print("max-pods=42"); a == b {
-		t.Error("other settings, same fingerprint")
+		t.Error("different settings have the same fingerprint")
 	}
 }
 

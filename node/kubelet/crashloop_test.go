@@ -37,7 +37,7 @@ func TestLimiterRefusesAfterCrashes(t *testing.T) {
 		t.Errorf("refusal %+v: %v", loop, err)
 	}
 	if err := limiterAt(file, "b", &now).Begin(); err != nil {
-		t.Errorf("other settings are refused: %v", err)
+		t.Errorf("different settings are refused: %v", err)
 	}
 }
 
@@ -92,7 +92,7 @@ func TestLimiterForgets(t *testing.T) {
 			g.Note("an error while it runs")
 		}
 		if _, err := os.Stat(file); !errors.Is(err, os.ErrNotExist) {
-			t.Errorf("marks left behind: %v", err)
+			t.Errorf("the crash-loop file was left behind: %v", err)
 		}
 	})
 }

@@ -14,10 +14,11 @@ import (
 	"k8s.io/kubernetes/pkg/volume/csi"
 )
 
-// What the attach controller of a term does to the whole process is undone.
+// The attach controller of a leader term changes process-wide CSI state. That change must be
+// undone.
 func TestCSINodeStaysThisNodes(t *testing.T) {
 	client := fake.NewClientset(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n1"}})
-	controller := csiHost{client: client} // which is on no node
+	controller := csiHost{client: client} // the controller runs on no node
 	if err := csi.ProbeVolumePlugins()[0].Init(controller); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +47,7 @@ func TestCSINodeStaysThisNodes(t *testing.T) {
 	}
 }
 
-// The kubelet may have made the CSINode through a manager of its own.
+// The kubelet may have created the CSINode through a separate manager.
 func TestDriversRegisterWithAnExistingCSINode(t *testing.T) {
 	owner := metav1.OwnerReference{Kind: "Node", Name: "n1", UID: "uid"}
 	client := fake.NewClientset(

@@ -100,7 +100,7 @@ func TestStateFileCheck(t *testing.T) {
 	}
 	found := checkStateFiles(dir)
 	if len(found) != 1 || !strings.Contains(found[0].What, severed) {
-		t.Fatalf("found %v, want the empty file alone", found)
+		t.Fatalf("found %v, want only the empty file", found)
 	}
 }
 
@@ -127,7 +127,7 @@ func TestDirCheck(t *testing.T) {
 func TestKmsg(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "kmsg")
-	if _, err := ensureKmsg(path); err != nil { // made: the device, or a stand-in
+	if _, err := ensureKmsg(path); err != nil { // creates the device or a substitute
 		t.Fatal(err)
 	}
 	f, err := os.Open(path)
@@ -145,7 +145,7 @@ func TestKmsg(t *testing.T) {
 		t.Errorf("an existing log: %v, %v", seen, err)
 	}
 	if _, err := ensureKmsg(filepath.Join(present, "x")); err == nil {
-		t.Error("a path that cannot be is taken")
+		t.Error("an invalid path was accepted")
 	}
 }
 
@@ -167,12 +167,12 @@ func TestStartLog(t *testing.T) {
 	log.With("node", "n1").Error("Failed to start ContainerManager", "err", errors.New("no\n such cgroup"))
 	log.WithGroup("g").Error(strings.Repeat("é", 1000))
 	if len(noted) != 2 || noted[0] != "Failed to start ContainerManager: no such cgroup" || len(noted[1]) > 600 {
-		t.Fatalf("noted %q", noted)
+		t.Fatalf("recorded %q", noted)
 	}
 	starting.Store(false)
 	log.Error("Skipping pod synchronization", "err", errors.New("the runtime is down"))
 	if len(noted) != 2 {
-		t.Errorf("noted after the start: %q", noted[2:])
+		t.Errorf("recorded after the start: %q", noted[2:])
 	}
 	close(stopped)
 	log.Error("Failed cleaning pods")
@@ -180,7 +180,7 @@ func TestStartLog(t *testing.T) {
 		"Failed cleaning pods": false, "Starting": false, "A warning": true, "not yet": false, "ContainerManager": true, "the runtime is down": true,
 	} {
 		if got := strings.Contains(out.String(), text); got != want {
-			t.Errorf("%q passed on: %v, want %v", text, got, want)
+			t.Errorf("%q forwarded: %v, want %v", text, got, want)
 		}
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A start that fails with an error counts like one that ends the process.
+// A start that returns an error counts the same as one that terminates the process.
 func TestFailedStartsAreCounted(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.CrashLoopFile = filepath.Join(t.TempDir(), "starts")

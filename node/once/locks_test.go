@@ -28,7 +28,7 @@ func openLocks(t *testing.T, dir string, now *time.Duration) *Locks {
 	return l
 }
 
-// cgroupWith is a directory that looks like a cgroup with these processes. No fence runs.
+// cgroupWith makes a directory look like a cgroup with these processes. No fence runs.
 func cgroupWith(t *testing.T, dir, pids string) fence.Cgroup {
 	t.Helper()
 	must(t, os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte(pids), 0o600))
@@ -59,7 +59,7 @@ func TestExpiredLeaseIsNotRenewed(t *testing.T) {
 	saved, err := fence.Load(dir)
 	must(t, err)
 	if l.mayRun("a") || !saved.Pods[0].Revoked || len(report(l).Held) != 1 {
-		t.Fatalf("the processes of an expired lease have to die first, and hold the identity until then: %+v", saved)
+		t.Fatalf("a pod with an expired lease must keep its identity until its processes have exited: %+v", saved)
 	}
 	cgroupWith(t, cgroup, "")
 	if held := report(l).Held; len(held) > 0 {
@@ -75,7 +75,7 @@ func TestLateRenewalGrantsNothing(t *testing.T) {
 	l := openLocks(t, t.TempDir(), &now)
 	defer l.want(fence.Pod{UID: "a", Identity: "ns/db-0"})()
 	if must(t, l.Renew(now-lease, []string{"ns/db-0"})); l.mayRun("a") {
-		t.Error("the pod may run")
+		t.Error("the pod may run after a late renewal")
 	}
 }
 
@@ -85,11 +85,11 @@ func TestOnePodOfANameRunsOnANode(t *testing.T) {
 	first, second := fence.Pod{UID: "a", Identity: "ns/db-0"}, fence.Pod{UID: "b", Identity: "ns/db-0"}
 	grant(t, l, first)
 	if grant(t, l, second); l.mayRun("b") {
-		t.Fatal("both may run")
+		t.Fatal("two pods with the same identity may run")
 	}
 	must(t, l.release("a"))
 	if grant(t, l, second); !l.mayRun("b") {
-		t.Error("the second may not run after the first")
+		t.Error("the second pod may not run after the first was released")
 	}
 }
 
@@ -122,10 +122,10 @@ func TestReturnIsRemembered(t *testing.T) {
 		now += lease - time.Second
 	}
 	if l.returnedWithin(time.Minute) {
-		t.Error("a node with an unbroken lease has returned")
+		t.Error("a node with an unbroken lease counts as having returned")
 	}
 	now += lease
 	if must(t, l.Renew(now, nil)); !l.returnedWithin(time.Minute) {
-		t.Error("a node whose lease had ended has not returned")
+		t.Error("a node whose lease had expired does not count as having returned")
 	}
 }

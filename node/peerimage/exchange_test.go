@@ -152,7 +152,7 @@ func TestOpen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		members := newCluster(t, 3)
 		members["n1"].has.Store(true)
-		members["n2"].serve = func(ctx context.Context, conn net.Conn) { // a byte a second
+		members["n2"].serve = func(ctx context.Context, conn net.Conn) { // one byte per second
 			_, _ = conn.Read(make([]byte, maxLine))
 			_, err := conn.Write([]byte("{}\n"))
 			for err == nil {

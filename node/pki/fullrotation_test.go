@@ -119,7 +119,7 @@ func TestInterruptedInstallIsCompleted(t *testing.T) {
 		}
 		restart(t, dir)
 		if !reflect.DeepEqual(must(Export(dir)), keys) {
-			t.Errorf("other keys after a crash with %d files written", written)
+			t.Errorf("different keys after a crash with %d files written", written)
 		}
 	}
 }
@@ -144,7 +144,7 @@ func TestSettledKeepsTheKeysInUse(t *testing.T) {
 	for i, want := range []Material{must(Export(dir)), stages[2], stages[2]} {
 		want.Peers = stages[i].Peers
 		if !reflect.DeepEqual(stages[i].Settled(), want) {
-			t.Errorf("stage %d settles to other keys", i+1)
+			t.Errorf("stage %d settles to different keys", i+1)
 		}
 	}
 }

@@ -24,7 +24,7 @@ func identity(t *testing.T, b *Bundle) *PeerIdentity {
 	return i
 }
 
-// trusts reports whether a accepts b's certificate, as either end.
+// trusts reports whether a accepts b's certificate, both as client and as server.
 func trusts(t *testing.T, a, b *PeerIdentity) bool {
 	t.Helper()
 	_, pool, err := a.TLS()
@@ -76,15 +76,15 @@ func TestMembersKnowEachOtherAndNobodyElse(t *testing.T) {
 	if cert.Leaf.Subject.CommonName != "n1" || len(cert.Certificate) != 2 {
 		t.Errorf("certificate of %q with a chain of %d", cert.Leaf.Subject.CommonName, len(cert.Certificate))
 	}
-	// Neither authority's certificates are good with the other.
+	// The peer CA and the Kubernetes CAs do not accept each other's certificates.
 	for _, pair := range []Pair{b.KubeletClient, b.KubeletServing, b.APIServer, b.FrontProxyClient} {
 		if _, err := readCert(t, pair.Cert).Verify(x509.VerifyOptions{Roots: pool, CurrentTime: testTime(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}); err == nil {
-			t.Errorf("%s makes a member", pair.Cert)
+			t.Errorf("%s is accepted as a member's certificate", pair.Cert)
 		}
 	}
 	for _, ca := range []Pair{b.CA, b.FrontProxyCA} {
 		if verify(t, cert.Leaf, ca.Cert, "", x509.ExtKeyUsageClientAuth, testTime()) == nil {
-			t.Errorf("a member's certificate is good with %s", ca.Cert)
+			t.Errorf("a member's certificate is accepted by %s", ca.Cert)
 		}
 	}
 	authority, err := x509.ParseCertificate(cert.Certificate[1])
@@ -181,7 +181,7 @@ func TestStages(t *testing.T) {
 				t.Fatal(err)
 			}
 			if !contains(a, b[0]) || !contains(b, a[0]) {
-				t.Fatalf("stage %d: one cannot open what the other encrypts", n)
+				t.Fatalf("stage %d: one member cannot decrypt what the other encrypts", n)
 			}
 		}
 	}
@@ -196,19 +196,20 @@ func TestStages(t *testing.T) {
 		t.Errorf("cluster %s became %s; issued %v", first.Cluster, again.Cluster, again.Issued)
 	}
 
-	// The next rotation is ahead of this one, and what was before it behind.
+	// No stage of a rotation that is only planned counts as reached. Once it starts, all stages of
+	// the previous rotation still do.
 	next, err := PlanRotation(secondDir, testTime())
 	if err != nil {
 		t.Fatal(err)
 	}
 	if reached, err := next.Reached(secondDir); err != nil || reached != 0 {
-		t.Errorf("%d stages of a rotation that was only planned: %v", reached, err)
+		t.Errorf("reached %d stages of a rotation that was only planned: %v", reached, err)
 	}
 	if err := AdoptPeers(secondDir, next.Trust, "n2", testTime()); err != nil {
 		t.Fatal(err)
 	}
 	if reached, err := stages.Reached(secondDir); err != nil || reached != 4 {
-		t.Errorf("in the next rotation, %d stages of this one: %v", reached, err)
+		t.Errorf("during the next rotation, reached %d stages of this one: %v", reached, err)
 	}
 
 	// A node that missed the whole rotation is rejected until it gets a new grant.
@@ -229,7 +230,7 @@ func TestStages(t *testing.T) {
 	}
 	ensure(t, lateDir, testParams(), testTime())
 	if !trusts(t, i, late) || !trusts(t, late, i) {
-		t.Error("a member that took the new keys is not trusted")
+		t.Error("a member that adopted the new keys is not trusted")
 	}
 	other := t.TempDir()
 	ensure(t, other, testParams(), testTime())
@@ -247,7 +248,7 @@ func contains(keys [][]byte, key []byte) bool {
 	return false
 }
 
-// A half replaced set of files does not take the identity away.
+// The identity stays usable while its files are only partly replaced.
 func TestIdentityOutlivesAHalfReplacedSet(t *testing.T) {
 	dir := t.TempDir()
 	b := ensure(t, dir, testParams(), testTime())
@@ -267,7 +268,7 @@ func TestIdentityOutlivesAHalfReplacedSet(t *testing.T) {
 		t.Errorf("with garbage: %v", err)
 	}
 	if _, err := b.PeerIdentity(); err == nil {
-		t.Error("garbage makes an identity")
+		t.Error("loaded an identity from garbage")
 	}
 	if err := writeFile(b.Peers, good); err != nil {
 		t.Fatal(err)

@@ -75,7 +75,7 @@ func TestServingCertificatesCoverEveryName(t *testing.T) {
 		t.Error("API server's certificate is valid for a name it was not given")
 	}
 	if err := verify(t, api, b.CA.Cert, "", x509.ExtKeyUsageClientAuth, testTime()); err == nil {
-		t.Error("API server's serving certificate is good as a client's")
+		t.Error("API server's serving certificate is accepted as a client certificate")
 	}
 	kubelet := readCert(t, b.KubeletServing.Cert)
 	for _, name := range []string{"n1", "192.0.2.7", "2001:db8::7"} {
@@ -84,7 +84,7 @@ func TestServingCertificatesCoverEveryName(t *testing.T) {
 		}
 	}
 	if err := verify(t, readCert(t, b.FrontProxyClient.Cert), b.CA.Cert, "", x509.ExtKeyUsageClientAuth, testTime()); err == nil {
-		t.Error("the front proxy's certificate is good as a cluster client's")
+		t.Error("the front proxy's certificate is accepted as a cluster client certificate")
 	}
 	for _, pair := range []Pair{b.APIServer, b.KubeletServing, b.KubeletClient, b.FrontProxyClient} {
 		if _, err := tls.LoadX509KeyPair(pair.Cert, pair.Key); err != nil {
@@ -173,7 +173,7 @@ func TestReissue(t *testing.T) {
 	}
 }
 
-// A server that runs reads its certificate again while names come and go.
+// A running server reloads its certificate while names are added and removed.
 func TestKeyStaysWithOtherNames(t *testing.T) {
 	dir, p := t.TempDir(), testParams()
 	b := ensure(t, dir, p, testTime())
@@ -223,7 +223,7 @@ func TestEveryInterruptionIsCompleted(t *testing.T) {
 	ensure(t, whole, testParams(), testTime())
 	all := snapshot(t, whole)
 	if len(all) != len(order) {
-		t.Fatalf("%d files, the test knows %d", len(all), len(order))
+		t.Fatalf("%d files, want %d", len(all), len(order))
 	}
 	for n := range order {
 		t.Run(fmt.Sprintf("after %d files", n), func(t *testing.T) {
@@ -238,7 +238,8 @@ func TestEveryInterruptionIsCompleted(t *testing.T) {
 			ensure(t, dir, testParams(), testTime())
 			after := snapshot(t, dir)
 			for _, name := range order[:n] {
-				// A key whose certificate was never written is replaced with it.
+				// A key whose certificate was never written is replaced when the certificate is
+				// issued.
 				pairIncomplete := n > 7 && name == order[n-1] && strings.HasSuffix(name, ".key")
 				if !bytes.Equal(after[name], all[name]) && !pairIncomplete {
 					t.Errorf("%s was replaced", name)
@@ -252,7 +253,7 @@ func TestEveryInterruptionIsCompleted(t *testing.T) {
 }
 
 func TestDamage(t *testing.T) {
-	// What others depend on is never replaced: an error that says what to do.
+	// Files that other nodes depend on are never replaced. The error says what to do.
 	for _, name := range []string{"ca.crt", "ca.key", "front-proxy-ca.crt", "front-proxy-ca.key", "service-account.key", "peers.pem"} {
 		dir := t.TempDir()
 		ensure(t, dir, testParams(), testTime())
@@ -269,7 +270,7 @@ func TestDamage(t *testing.T) {
 		}
 		wantError(t, dir, testTime(), name, "missing", "restore")
 	}
-	// What is this node's alone is issued again.
+	// Files that only this node uses are reissued.
 	for _, name := range []string{"apiserver.crt", "apiserver.key", "kubelet.kubeconfig", "service-account.pub", "front-proxy-client.key", "peer.crt"} {
 		dir := t.TempDir()
 		ensure(t, dir, testParams(), testTime())

@@ -14,8 +14,8 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 )
 
-// The administrator's kubeconfig can be copied: what is inside is good until its
-// certificate ends, also after a renewal.
+// The admin kubeconfig can be copied: its embedded credentials stay valid until the certificate
+// expires, even after a renewal.
 func TestAdministratorsKubeconfigIsComplete(t *testing.T) {
 	dir, p := t.TempDir(), testParams()
 	p.AdminKubeconfig = filepath.Join(t.TempDir(), "kubeconfig")
@@ -38,10 +38,10 @@ func TestAdministratorsKubeconfigIsComplete(t *testing.T) {
 	due := before.NotAfter.Add(-renewBefore / 2)
 	ensure(t, dir, p, due)
 	if after := held(); !after.NotAfter.After(before.NotAfter) || after.Subject.CommonName != UserAdmin {
-		t.Errorf("after a renewal it has a certificate of %s that ends on %s", after.Subject, after.NotAfter)
+		t.Errorf("after a renewal the kubeconfig has a certificate for %s that expires on %s", after.Subject, after.NotAfter)
 	}
 	if err := verify(t, before, first.CA.Cert, "", x509.ExtKeyUsageClientAuth, due); err != nil {
-		t.Errorf("a copy made before: %v", err)
+		t.Errorf("a copy made before the renewal: %v", err)
 	}
 }
 
@@ -60,11 +60,11 @@ func TestKubeconfigOfAnOlderVersion(t *testing.T) {
 	}
 	ensure(t, dir, testParams(), testTime())
 	if got := snapshot(t, dir)["kubelet.kubeconfig"]; !bytes.Equal(got, want) {
-		t.Errorf("it became\n%s", got)
+		t.Errorf("the kubeconfig became\n%s", got)
 	}
 }
 
-// Servers and clients read the files at any moment.
+// Servers and clients may read the files at any time.
 func TestRenewalThatFailsLeavesAPair(t *testing.T) {
 	dir := t.TempDir()
 	b := ensure(t, dir, testParams(), testTime())
@@ -81,7 +81,7 @@ func TestRenewalThatFailsLeavesAPair(t *testing.T) {
 		t.Fatal("the certificate was written")
 	}
 	if _, err := tls.LoadX509KeyPair(b.APIServer.Cert, b.APIServer.Key); err != nil || !readCert(t, b.APIServer.Cert).Equal(before) {
-		t.Errorf("the pair is not what it was: %v", err)
+		t.Errorf("the key pair changed: %v", err)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestCAIsRenewedWithItsKey(t *testing.T) {
 	for _, server := range []*x509.Certificate{issued, readCert(t, b.APIServer.Cert)} {
 		for _, ca := range []string{old, b.CA.Cert} {
 			if err := verify(t, server, ca, "n1", x509.ExtKeyUsageServerAuth, late); err != nil {
-				t.Errorf("a server's certificate until %s, the CA of %s: %v", server.NotAfter, ca, err)
+				t.Errorf("server certificate valid until %s, verified against CA %s: %v", server.NotAfter, ca, err)
 			}
 		}
 	}
@@ -113,7 +113,7 @@ func TestCAIsRenewedWithItsKey(t *testing.T) {
 func TestRenewalDue(t *testing.T) {
 	dir, began := t.TempDir(), testTime()
 	if !RenewalDue(filepath.Join(dir, "none"), began) {
-		t.Error("nothing is due in a directory that cannot be read")
+		t.Error("renewal is not due for a directory that cannot be read")
 	}
 	ensure(t, dir, testParams(), began)
 	last := began.Add(caLifetime - 24*time.Hour)

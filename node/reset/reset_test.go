@@ -46,8 +46,8 @@ func TestSelfBound(t *testing.T) {
 	}
 }
 
-// inOwnMounts runs the rest of a test in a mount namespace of its own. It returns
-// false in the process that the test was started in.
+// inOwnMounts runs the rest of a test in a separate mount namespace. It returns false in the
+// original test process.
 func inOwnMounts(t *testing.T) bool {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -87,8 +87,8 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// TestNothingIsDeletedThroughMounts has what users do to a data directory: a
-// disk below a volume, a directory of theirs bound into it, a link out of it.
+// TestNothingIsDeletedThroughMounts covers what users do to a data directory: a disk mounted below
+// a volume, a bind mount of their own directory, and a symlink that points outside.
 func TestNothingIsDeletedThroughMounts(t *testing.T) {
 	if !inOwnMounts(t) {
 		return
@@ -120,7 +120,7 @@ func TestNothingIsDeletedThroughMounts(t *testing.T) {
 	if err := unmount(t.Context(), data, All); err != nil {
 		t.Fatal(err)
 	}
-	for range 2 { // the second time there is nothing
+	for range 2 { // the second run finds nothing to remove
 		if err := RemoveTree(data, All); err != nil {
 			t.Error(err)
 		}
@@ -130,8 +130,7 @@ func TestNothingIsDeletedThroughMounts(t *testing.T) {
 	}
 }
 
-// TestOthersFilesInTheDirectory has a data directory that is not for the node
-// alone.
+// TestOthersFilesInTheDirectory uses a data directory that also contains unrelated files.
 func TestOthersFilesInTheDirectory(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "srv")
 	theirs, ours := write(t, dir, "photos", "1.jpg"), write(t, dir, "store", "file")
@@ -139,7 +138,7 @@ func TestOthersFilesInTheDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !exists(theirs) || exists(ours) {
-		t.Errorf("theirs exists: %v, ours: %v", exists(theirs), exists(ours))
+		t.Errorf("their file exists: %v, ours: %v", exists(theirs), exists(ours))
 	}
 }
 
@@ -173,8 +172,8 @@ func TestDataDirectoryThatIsALinkOrAMount(t *testing.T) {
 	}
 }
 
-// TestWhatWasThereStays has a profile in the kubelet's directory and another
-// plugin's files beside ours, some from before the first start.
+// TestWhatWasThereStays puts a profile in the kubelet's directory and another plugin's files next
+// to ours. Some of them predate the first start.
 func TestWhatWasThereStays(t *testing.T) {
 	top := t.TempDir()
 	kubelet, logs := filepath.Join(top, "kubelet"), filepath.Join(top, "pods")
@@ -219,10 +218,10 @@ func TestWhatWasThereStays(t *testing.T) {
 	}
 }
 
-// TestEndProcesses ends a tree of which one process ignores being asked, and no
-// other.
+// TestEndProcesses kills a process tree in which one process ignores SIGTERM, and leaves other
+// processes alone.
 func TestEndProcesses(t *testing.T) {
-	// The inner shell is reparented to nobody: sleep is its child, not a leaf of ours.
+	// The inner shell is not reparented, and sleep is its child, not a direct child of ours.
 	cmd := exec.CommandContext(t.Context(), "sh", "-c", `trap "" TERM; sh -c 'sleep 1000 & wait' & echo; wait`)
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
@@ -246,7 +245,7 @@ func TestEndProcesses(t *testing.T) {
 		}
 		tree = Descendants(all, []Process{root})
 	}
-	go func() { _ = cmd.Wait() }() // or it would stay, as a zombie
+	go func() { _ = cmd.Wait() }() // otherwise it would remain as a zombie
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if err := End(ctx, append(tree, root), 100*time.Millisecond); err != nil {
@@ -279,8 +278,9 @@ func TestSysctlsAreRestored(t *testing.T) {
 	}
 	set("kernel/panic", "10")
 	set("net/ipv4/ip_forward", "1")
-	set("vm/panic_on_oom", "2") // by somebody else
-	// The next start finds the node's own values, and must not take them for the machine's.
+	set("vm/panic_on_oom", "2") // changed by another program
+	// The next start finds the values that the node set, and must not mistake them for the original
+	// ones.
 	if err := recordSysctls(root, file, wanted); err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 )
 
-// platformImage is an image for one platform, as configuration and manifest.
+// platformImage returns the configuration and manifest of an image for one platform.
 func platformImage(t *testing.T, platform, label string, layers ...blob) []blob {
 	t.Helper()
 	config := ocispec.Image{Config: ocispec.ImageConfig{Labels: map[string]string{"test": label}}}
@@ -91,7 +91,7 @@ func TestChoose(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			if platforms.DefaultSpec().Architecture != "amd64" {
-				t.Skip("CRI looks for this machine's platform")
+				t.Skip("needs amd64: CRI selects images for this machine's platform")
 			}
 			ctx := t.Context()
 			store, err := local.NewStore(t.TempDir())
@@ -118,8 +118,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-// TestImportWhatFits imports archives of several images, of which this machine
-// can run some.
+// TestImportWhatFits imports archives with several images, only some of which this machine can run.
 func TestImportWhatFits(t *testing.T) {
 	n := inside(t)
 	if n == nil {
@@ -158,7 +157,7 @@ func TestImportWhatFits(t *testing.T) {
 	if want := []string{"example.com/other:1", "example.com/broken:1"}; !slices.Equal(skipped, want) {
 		t.Errorf("skipped %q, want %q", skipped, want)
 	}
-	// A pod may ask for any of these, whatever registry may be reached.
+	// A pod can use any of these references, whether or not a registry is reachable.
 	wantUsable(t, n, map[string]blob{
 		"example.com/mine:1": mine[1],
 		"example.com/mine@" + mine[0].desc.Digest.String():     mine[1],
@@ -180,7 +179,7 @@ func TestImportWhatFits(t *testing.T) {
 	nameless := layoutArchive(t, []named{{"", mine[0]}}, mine...)
 	done, err = Import(ctx, n.cfg.SocketPath(), Archive{Reader: strings.NewReader(string(nameless)), ImageName: "app:1"})
 	if err != nil || !slices.Equal(done.Names, []string{"docker.io/library/app:1"}) {
-		t.Errorf("import by a given name: %v, %v", done, err)
+		t.Errorf("import with an explicit name: %v, %v", done, err)
 	}
 	lie := "example.com/lie@" + digest.FromString("lie").String()
 	done, err = Import(ctx, n.cfg.SocketPath(), Archive{Reader: strings.NewReader(string(
@@ -218,8 +217,8 @@ func layoutArchive(t *testing.T, tops []named, blobs ...blob) []byte {
 	return archive
 }
 
-// wantUsable asks CRI for references as the kubelet does before it pulls, and
-// compares the image's configuration; an empty one stands for none.
+// wantUsable looks up references through CRI, as the kubelet does before it pulls, and compares
+// each image's configuration. An empty configuration means that no image is expected.
 func wantUsable(t *testing.T, n *testNode, want map[string]blob) {
 	t.Helper()
 	service := n.cri().images

@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// TestExternal has a second node use a containerd that runs, and takes the node's
-// pods out of it.
+// TestExternal connects a second node to a running containerd, and then removes that node's pods
+// from it.
 func TestExternal(t *testing.T) {
 	n := inside(t)
 	if n == nil {
@@ -28,7 +28,7 @@ func TestExternal(t *testing.T) {
 		CNIConfDir: n.cfg.CNIConfDir, CNIBinDir: n.cfg.CNIBinDir, CgroupDriver: "cgroupfs",
 	}
 	if e != want || e.Version == "" {
-		t.Errorf("it is described as %+v, want %+v", e, want)
+		t.Errorf("runtime described as %+v, want %+v", e, want)
 	}
 
 	cfg := n.cfg
@@ -42,7 +42,7 @@ func TestExternal(t *testing.T) {
 	images, err := List(ctx, cfg.SocketPath())
 	must(t, err)
 	if len(images) != 2 || images[0].Name != "docker.io/library/app:1" {
-		t.Errorf("images by the node's socket: %v, want app:1 and the pause image", images)
+		t.Errorf("images listed through the node's socket: %v, want app:1 and the pause image", images)
 	}
 
 	pod := n.runPod(ctx, "web")
@@ -52,7 +52,7 @@ func TestExternal(t *testing.T) {
 		func() (int, error) { return e.RunningPods(ctx) }, func() (int, error) { return RunningPods(n.cfg) },
 	} {
 		if running, err := count(); running != 1 || err != nil {
-			t.Errorf("%d pods are counted, %v; want 1", running, err)
+			t.Errorf("counted %d pods, %v; want 1", running, err)
 		}
 	}
 	items, err := e.Leftovers(ctx)
@@ -103,7 +103,7 @@ func TestDescribeSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// TestReadsOldContainerd has what containerd 1.6 tells of itself.
+// TestReadsOldContainerd parses the status that containerd 1.6 reports.
 func TestReadsOldContainerd(t *testing.T) {
 	for driver, systemd := range map[string]string{"cgroupfs": "false", "systemd": "true"} {
 		var e External

@@ -25,18 +25,17 @@ import (
 	"github.com/mootkube/moot/cmd/moot-shim/helper"
 )
 
-// The tests here need root, runc and the built helper binaries. Each node test
-// runs in namespaces of its own: the test binary starts itself again under
-// unshare, and the end of that process takes every mount, interface, shim and
-// container with it. Daemons are further processes of the same binary, as
-// containerd starts once in a process and must survive being killed.
+// These tests need root, runc and the built helper binaries. Each node test runs in separate
+// namespaces: the test binary re-executes itself under unshare, and when that process exits, all
+// its mounts, interfaces, shims and containers are removed. Daemons are further processes of the
+// same binary, because containerd can start only once per process and must survive being killed.
 const (
-	envInside = "MOOT_RUNTIME_TEST_INSIDE" // set: this process is inside, value is the cgroup
-	envDaemon = "MOOT_RUNTIME_TEST_DAEMON" // set: this process is a daemon, value is its Config
+	envInside = "MOOT_RUNTIME_TEST_INSIDE" // set inside the namespaces; the value is the cgroup
+	envDaemon = "MOOT_RUNTIME_TEST_DAEMON" // set in a daemon process; the value is its Config
 )
 
 func TestMain(m *testing.M) {
-	if helper.Run() { // this program is a daemon's Config.Helper
+	if helper.Run() { // this binary serves as a daemon's Config.Helper
 		return
 	}
 	if cfg := os.Getenv(envDaemon); cfg != "" {
@@ -45,7 +44,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// daemonMain runs a runtime until SIGTERM and says "ready" on standard output.
+// daemonMain runs a runtime until SIGTERM and prints "ready" on standard output.
 func daemonMain(encoded string) int {
 	var cfg Config
 	if err := json.Unmarshal([]byte(encoded), &cfg); err != nil {
@@ -76,15 +75,15 @@ func daemonMain(encoded string) int {
 	return 0
 }
 
-// inside runs the calling test again in namespaces of its own and reports its
-// outcome; in that second run it returns the node to test with.
+// inside reruns the calling test in separate namespaces and reports its outcome. In that second run
+// it returns the node to test with.
 func inside(t *testing.T) *testNode {
 	t.Helper()
 	if cgroup := os.Getenv(envInside); cgroup != "" {
 		return newTestNode(t, cgroup)
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes namespaces, mounts and containers")
+		t.Skip("needs root: creates namespaces, mounts and containers")
 	}
 	for _, tool := range []string{"runc", "unshare", "go"} {
 		if _, err := exec.LookPath(tool); err != nil {
@@ -98,14 +97,14 @@ func inside(t *testing.T) *testNode {
 	t.Cleanup(func() { removeCgroups(t, cgroup) })
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	// The shell is process 1 of the namespace, and reaps.
+	// The shell is PID 1 of the namespace and reaps orphans.
 	cmd := exec.CommandContext(ctx, "unshare",
 		"--fork", "--pid", "--kill-child", "--mount", "--net", "--ipc", "--uts", "--mount-proc",
 		"sh", "-c", `"$0" "$@"; exit $?`,
 		os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")
 	cmd.Env = append(os.Environ(), envInside+"="+cgroup)
-	// Killed itself, this process takes the namespaces with it. The kernel
-	// means the thread when it says parent.
+	// If this process is killed, the namespaces must go with it. The kernel ties the parent-death
+	// signal to the parent thread, not the process.
 	goruntime.LockOSThread()
 	defer goruntime.UnlockOSThread()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -140,7 +139,7 @@ func removeCgroups(t *testing.T, cgroup string) {
 			t.Error(err)
 		}
 		for _, dir := range slices.Backward(dirs) {
-			// The kernel takes a moment to let go of processes that ended.
+			// The kernel takes a moment to release processes that have exited.
 			eventually(t, "remove "+dir, func() error {
 				if err := os.Remove(dir); !errors.Is(err, fs.ErrNotExist) {
 					return err
@@ -170,7 +169,7 @@ func eventually(t *testing.T, what string, try func() error) {
 	}
 }
 
-// testNode is a node whose daemon can be started and ended at will.
+// testNode is a node whose daemon the test can start and stop.
 type testNode struct {
 	t      *testing.T
 	cfg    Config
@@ -237,7 +236,7 @@ func (n *testNode) start() {
 	n.t.Logf("daemon ready after %v, %d KiB anonymous", time.Since(begin).Round(time.Millisecond), anonymous(n.t, cmd.Process.Pid))
 }
 
-// end ends the daemon with a signal and waits for it.
+// end sends the daemon a signal and waits for it to exit.
 func (n *testNode) end(sig syscall.Signal) {
 	n.t.Helper()
 	must(n.t, n.daemon.Process.Signal(sig))
@@ -248,8 +247,7 @@ func (n *testNode) end(sig syscall.Signal) {
 	}
 }
 
-// powerLoss ends every other process of the node and empties what a reboot
-// empties.
+// powerLoss kills every other process of the node and clears what a reboot clears.
 func (n *testNode) powerLoss() {
 	n.t.Helper()
 	for _, pid := range processes(n.t) {
@@ -257,7 +255,7 @@ func (n *testNode) powerLoss() {
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
 	}
-	eventually(n.t, "wait for processes to end", func() error {
+	eventually(n.t, "wait for processes to exit", func() error {
 		for _, pid := range processes(n.t) {
 			if exe, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid)); err == nil && pid != 1 && pid != os.Getpid() {
 				return fmt.Errorf("%s is still there", exe)
@@ -313,7 +311,7 @@ func mountsUnder(t *testing.T, dirs ...string) []string {
 	return out
 }
 
-// anonymous is the memory of a process that is its own, in KiB.
+// anonymous returns the anonymous resident memory of a process, in KiB.
 func anonymous(t *testing.T, pid int) int {
 	t.Helper()
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))

@@ -56,7 +56,7 @@ func TestInstallPlugin(t *testing.T) {
 		}
 	}
 	if got, err := os.ReadFile(other); err != nil || string(got) != "theirs" {
-		t.Errorf("another plugin is now %q, %v", got, err)
+		t.Errorf("another plugin changed to %q, %v", got, err)
 	}
 	entries, err := os.ReadDir(plugins)
 	must(t, err)

@@ -20,8 +20,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// TestImportFormats imports what docker, podman and skopeo write, and refuses
-// what is cut short or nothing of the kind.
+// TestImportFormats imports the archives that docker, podman and skopeo write, and checks that
+// truncated archives and other files are rejected.
 func TestImportFormats(t *testing.T) {
 	n := inside(t)
 	if n == nil {

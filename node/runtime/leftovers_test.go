@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// TestPodsOfAnotherRuntime has a shim with a child, as a stopped k3s leaves them.
+// TestPodsOfAnotherRuntime uses a shim with a child process, like those that a stopped k3s leaves
+// behind.
 func TestPodsOfAnotherRuntime(t *testing.T) {
 	cgroups, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {

@@ -155,22 +155,22 @@ func (n *testNode) pidOf(ctx context.Context, container string) int {
 	return pid
 }
 
-// wantExited waits until a container has ended, and checks its status.
+// wantExited waits until a container has exited, and checks its status.
 func (n *testNode) wantExited(ctx context.Context, container string, code int32) {
 	n.t.Helper()
-	eventually(n.t, "wait for container to end", func() error {
+	eventually(n.t, "wait for container to exit", func() error {
 		resp, err := n.cri().ContainerStatus(ctx, &cri.ContainerStatusRequest{ContainerId: container})
 		if err == nil && resp.Status.State != cri.ContainerState_CONTAINER_EXITED {
 			err = fmt.Errorf("it is %v", resp.Status.State)
 		}
 		if err == nil && resp.Status.ExitCode != code {
-			n.t.Fatalf("container ended with %d, want %d", resp.Status.ExitCode, code)
+			n.t.Fatalf("container exited with %d, want %d", resp.Status.ExitCode, code)
 		}
 		return err
 	})
 }
 
-// get asks an HTTP server until it answers.
+// get retries an HTTP request until the server responds.
 func get(t *testing.T, url string) string {
 	t.Helper()
 	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
@@ -193,7 +193,7 @@ func (n *testNode) say(ctx context.Context, container, what string) {
 	resp, err := n.cri().ExecSync(ctx, &cri.ExecSyncRequest{ContainerId: container, Cmd: []string{"/app", "say", what}, Timeout: 20})
 	must(n.t, err)
 	if got := string(resp.Stdout); got != what+"\n" || resp.ExitCode != 0 {
-		n.t.Errorf("exec said %q, status %d, want %q", got, resp.ExitCode, what)
+		n.t.Errorf("exec printed %q, status %d, want %q", got, resp.ExitCode, what)
 	}
 }
 
@@ -280,8 +280,8 @@ func TestContainersOutliveDaemon(t *testing.T) {
 	wantClean(t, n)
 }
 
-// TestOtherHelper changes between a daemon with the small helper binary and one
-// whose own program does its work, as moot does when built by go install.
+// TestOtherHelper switches between a daemon that uses the small helper binary and one that uses its
+// own binary as the helper, as moot does when built by go install.
 func TestOtherHelper(t *testing.T) {
 	n := inside(t)
 	if n == nil {
@@ -319,7 +319,7 @@ func TestOtherHelper(t *testing.T) {
 	wantClean(t, n)
 }
 
-// TestPowerLoss takes everything away but the data directory.
+// TestPowerLoss discards everything except the data directory.
 func TestPowerLoss(t *testing.T) {
 	n := inside(t)
 	if n == nil {
@@ -381,7 +381,7 @@ func wantImages(t *testing.T, n *testNode, want ...string) {
 // wantClean checks that no pod left anything behind.
 func wantClean(t *testing.T, n *testNode) {
 	t.Helper()
-	eventually(t, "wait for shims to leave", func() error {
+	eventually(t, "wait for shims to exit", func() error {
 		if got := shims(t); len(got) != 0 {
 			return fmt.Errorf("%d shims", len(got))
 		}
@@ -433,7 +433,7 @@ func pausePID(t *testing.T) int {
 	return 0
 }
 
-// labelled is a copy of an image that has an identity of its own.
+// labelled returns a copy of an image with a different ID.
 func labelled(t *testing.T, img v1.Image, label string) v1.Image {
 	t.Helper()
 	cfg, err := img.ConfigFile()

@@ -12,10 +12,10 @@ import (
 	"time"
 )
 
-// TestPause has the pause program inherit an orphan, and stops it.
+// TestPause checks that the pause process inherits and reaps an orphan, and then stops it.
 func TestPause(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes a process namespace")
+		t.Skip("needs root: creates a PID namespace")
 	}
 	binary, err := pausePrograms.ReadFile("pause/pause-" + goruntime.GOARCH)
 	must(t, err)
@@ -28,7 +28,7 @@ func TestPause(t *testing.T) {
 		pid := strconv.Itoa(pause.Process.Pid)
 		endOrphan := leaveOrphan(t, pid)
 		if len(children(t, pid)) == 0 {
-			t.Error("the orphan went elsewhere")
+			t.Error("the orphan was not reparented to the pause process")
 		}
 		endOrphan()
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -37,7 +37,7 @@ func TestPause(t *testing.T) {
 			select {
 			case <-time.After(10 * time.Millisecond):
 			case <-ctx.Done():
-				t.Fatal("the orphan stays a zombie")
+				t.Fatal("the orphan was not reaped")
 			}
 		}
 		must(t, pause.Process.Signal(stop))
@@ -47,8 +47,8 @@ func TestPause(t *testing.T) {
 	}
 }
 
-// leaveOrphan starts a process in the namespace of pid and ends its parent. The
-// process runs until the function it returns is called.
+// leaveOrphan starts a process in the namespace of pid and ends its parent. The process runs until
+// the returned function is called.
 func leaveOrphan(t *testing.T, pid string) func() {
 	t.Helper()
 	r, w, err := os.Pipe()

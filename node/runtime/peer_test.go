@@ -86,14 +86,14 @@ func startPeers(t *testing.T, n *testNode) *testNode {
 	return peer
 }
 
-// testRegistry needs a password, except for repositories named public.
+// testRegistry requires a password, except for repositories named public.
 type testRegistry struct {
 	*httptest.Server
 	t         *testing.T
 	host      string
 	password  atomic.Value  // string
-	status    atomic.Int32  // the answer to everything, if not zero
-	hangUp    chan struct{} // closed to end the requests that hang
+	status    atomic.Int32  // if not zero, the status of every response
+	hangUp    chan struct{} // closed to release hanging requests
 	downloads sync.Map      // path of a blob to *atomic.Int32
 }
 
@@ -128,7 +128,7 @@ func newTestRegistry(t *testing.T) *testRegistry {
 	return r
 }
 
-// statusHang makes a testRegistry answer nothing.
+// statusHang makes a testRegistry hang instead of responding.
 const statusHang = -1
 
 func (r *testRegistry) counter(blob string) *atomic.Int32 {
@@ -208,7 +208,7 @@ func TestPeersWithRegistry(t *testing.T) {
 	writeHosts(t, a, reg.host, reg.Server)
 	b := startPeers(t, a)
 
-	// Two nodes at once download each layer once.
+	// Two nodes that pull concurrently download each layer only once.
 	ref, img := reg.push("private:1")
 	var group errgroup.Group
 	for _, n := range []*testNode{a, b} {
@@ -271,7 +271,8 @@ func TestPeersWithoutRegistry(t *testing.T) {
 	writeHosts(t, a, reg.host, reg.Server)
 	b := startPeers(t, a)
 
-	// An import is for all pods, although the registry refuses them. The newest one wins.
+	// An imported image is available to all pods, even if the registry refuses them. The newest
+	// import wins.
 	imported := reg.host + "/imported:1"
 	app := appImage(t)
 	for _, img := range []v1.Image{labelled(t, app, "old"), app} {
@@ -281,7 +282,7 @@ func TestPeersWithoutRegistry(t *testing.T) {
 		must(t, err)
 		must(t, b.pull(imported, "", img))
 	}
-	// A copy is passed on, also by its digest.
+	// A node also serves its copy to peers, including by digest.
 	list, err := List(ctx, b.cfg.SocketPath())
 	must(t, err)
 	_, err = Remove(ctx, a.cfg.SocketPath(), imported, false)

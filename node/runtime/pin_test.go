@@ -16,8 +16,8 @@ import (
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 )
 
-// TestEarlierImportsArePinned starts on a data directory as it was before
-// imports were pinned: they become pinned, once, and what a registry has does not.
+// TestEarlierImportsArePinned starts on a data directory from a version that did not pin imports.
+// Imported images are pinned once; images from a registry are not.
 func TestEarlierImportsArePinned(t *testing.T) {
 	n := inside(t)
 	if n == nil {
@@ -85,7 +85,7 @@ func TestEarlierImportsArePinned(t *testing.T) {
 	wantPinned(ctx, t, n, map[string]bool{imported: false, preloaded: true, pulled: false})
 }
 
-// wantPinned compares what the kubelet is told.
+// wantPinned checks which images are reported to the kubelet as pinned.
 func wantPinned(ctx context.Context, t *testing.T, n *testNode, want map[string]bool) {
 	t.Helper()
 	eventually(t, "compare pinned images", func() error {

@@ -65,7 +65,7 @@ func TestPullFromRegistry(t *testing.T) {
 		t.Error("pulled with a wrong password")
 	}
 	if refused.Load() == 0 {
-		t.Error("the registry was not asked")
+		t.Error("the registry received no request")
 	}
 	direct, err := pull(ref.String(), password)
 	must(t, err)
@@ -82,8 +82,7 @@ func TestPullFromRegistry(t *testing.T) {
 	wantClean(t, n)
 }
 
-// writeHosts sends what is asked of a registry to the test server, and trusts
-// its certificate.
+// writeHosts redirects requests for a registry to the test server, and trusts its certificate.
 func writeHosts(t *testing.T, n *testNode, registryName string, srv *httptest.Server) {
 	t.Helper()
 	dir := filepath.Join(n.cfg.RegistryDirs[0], registryName)

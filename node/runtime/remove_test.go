@@ -73,7 +73,7 @@ func TestRemoveImage(t *testing.T) {
 	wantImages(t, n, n.cfg.PauseImage())
 	blobs, err := os.ReadDir(filepath.Join(n.cfg.rootDir(), "io.containerd.content.v1.content/blobs/sha256"))
 	must(t, err)
-	if len(blobs) != 3 { // the pause image's
-		t.Errorf("%d blobs stay on disk", len(blobs))
+	if len(blobs) != 3 { // the blobs of the pause image
+		t.Errorf("%d blobs remain on disk", len(blobs))
 	}
 }

@@ -70,8 +70,7 @@ func TestPauseArchiveIsStable(t *testing.T) {
 	}
 }
 
-// TestLogGoesToOurs checks levels, and that what would end the process ends
-// Run instead.
+// TestLogGoesToOurs checks log levels, and that a fatal entry ends Run instead of the process.
 func TestLogGoesToOurs(t *testing.T) {
 	std := logrus.StandardLogger()
 	out, format, level, hooks, exit := std.Out, std.Formatter, std.Level, std.Hooks, std.ExitFunc
@@ -113,7 +112,7 @@ func TestLogGoesToOurs(t *testing.T) {
 	}
 	for _, bad := range []string{"while building", "chatter"} {
 		if strings.Contains(got, bad) {
-			t.Errorf("%q in:\n%s", bad, got)
+			t.Errorf("unexpected %q in:\n%s", bad, got)
 		}
 	}
 }

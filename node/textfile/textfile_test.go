@@ -23,7 +23,7 @@ func TestDecode(t *testing.T) {
 	}
 	for data, line := range map[string]string{
 		"port: 1\n# caf\xe9\n": "line 2: byte 0xe9",
-		utf16("port: 1\n", 0):  "line 1: byte 0x00", // without a mark
+		utf16("port: 1\n", 0):  "line 1: byte 0x00", // without a byte order mark
 	} {
 		if got, err := Decode([]byte(data)); err == nil || !strings.Contains(err.Error(), line) || !strings.Contains(err.Error(), "save the file as UTF-8") {
 			t.Errorf("%q: %q, %v, want an error with %q", data, got, err, line)
@@ -31,7 +31,7 @@ func TestDecode(t *testing.T) {
 	}
 }
 
-// utf16 encodes text of characters below U+0100, the low byte first or second.
+// utf16 encodes text whose characters are below U+0100, with the low byte first or second.
 func utf16(text string, low int) string {
 	var b strings.Builder
 	for _, r := range text {

@@ -34,7 +34,7 @@ func testClass(mode storagev1.VolumeBindingMode) *storagev1.StorageClass {
 	return &storagev1.StorageClass{ObjectMeta: metav1.ObjectMeta{Name: string(mode)}, Provisioner: Name, VolumeBindingMode: &mode}
 }
 
-// waiting is a claim that the controllers have asked a volume for.
+// waiting returns a claim for which the controllers have requested a volume.
 func waiting(mode storagev1.VolumeBindingMode, node string, edit func(*corev1.PersistentVolumeClaim)) *corev1.PersistentVolumeClaim {
 	return claim(func(c *corev1.PersistentVolumeClaim) {
 		class := string(mode)
@@ -75,10 +75,10 @@ func TestCoordinator(t *testing.T) {
 	n1, n2 := testNode("n1", up, nil), testNode("n2", up, nil)
 	for name, tc := range map[string]struct {
 		objects []runtime.Object
-		after   time.Duration // of two checks
-		node    string        // that the claim has then
-		event   string        // part of it
-		volumes int           // left
+		after   time.Duration // time between the two checks
+		node    string        // the claim's node afterwards
+		event   string        // substring of the event
+		volumes int           // number of remaining volumes
 	}{
 		"immediate binding":             {[]runtime.Object{n1, n2, waiting(immediate, "", nil)}, 0, "n1", "", 0},
 		"immediate, fewest volumes":     {[]runtime.Object{n1, n2, waiting(immediate, "", nil), testVolume("n1", nil)}, 0, "n2", "", 1},

@@ -20,8 +20,8 @@ import (
 	"sigs.k8s.io/sig-storage-lib-external-provisioner/v13/controller"
 )
 
-// TestFinalizerDuringUpgrade runs a controller as an earlier version does beside
-// this version's: they disagree on the finalizer, and must not write without end.
+// TestFinalizerDuringUpgrade runs an earlier version's controller next to this version's. They
+// disagree on the finalizer, but must not keep overwriting each other.
 func TestFinalizerDuringUpgrade(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
@@ -47,7 +47,7 @@ func TestFinalizerDuringUpgrade(t *testing.T) {
 			shared.Start(ctx.Done())
 			go ctrl.Run(ctx)
 		}
-		<-time.After(time.Hour) // by the clock of the test
+		<-time.After(time.Hour) // on the test's fake clock
 		synctest.Wait()
 		if n := changes.Load(); n < 4 || n > 14 {
 			t.Errorf("%d changes of the finalizer in an hour", n)
@@ -59,7 +59,7 @@ func TestFinalizerDuringUpgrade(t *testing.T) {
 	})
 }
 
-// TestFailedFinalizer adds the finalizer again at once when that failed.
+// TestFailedFinalizer checks that a failure to add the finalizer is retried immediately.
 func TestFailedFinalizer(t *testing.T) {
 	client := fake.NewClientset(testVolume("n1", nil))
 	answer, asked := errors.New("no answer"), 0
@@ -76,6 +76,6 @@ func TestFailedFinalizer(t *testing.T) {
 		}
 	}
 	if asked != 2 {
-		t.Errorf("asked %d times, want 2", asked)
+		t.Errorf("got %d requests, want 2", asked)
 	}
 }

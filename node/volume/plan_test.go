@@ -105,10 +105,10 @@ func TestBuildVolume(t *testing.T) {
 		t.Errorf("capacity %s, want 1Gi", got)
 	}
 	if !ownVolume(pv, "n1") || ownVolume(pv, "n2") {
-		t.Error("volume is not bound to n1 alone")
+		t.Error("volume is not bound to n1 only")
 	}
 	if ownVolume(&corev1.PersistentVolume{}, "n1") {
-		t.Error("a volume of another kind counts as own")
+		t.Error("a volume of another kind counts as ours")
 	}
 }
 

@@ -71,11 +71,11 @@ func TestOtherNodesAreIgnored(t *testing.T) {
 		t.Errorf("Delete for another node: %v, want it ignored", err)
 	}
 	if p.ShouldDelete(ctx, pv) || !p.ShouldProvision(ctx, claim(nil)) {
-		t.Error("wrong node is served")
+		t.Error("ShouldDelete or ShouldProvision is wrong about the node")
 	}
 	unplaced := claim(func(c *corev1.PersistentVolumeClaim) { c.Annotations = nil })
 	if p.ShouldProvision(ctx, unplaced) {
-		t.Error("a claim without a node is served")
+		t.Error("would provision a claim without a node")
 	}
 }
 
@@ -95,7 +95,7 @@ func TestDeleteFollowsNoLinks(t *testing.T) {
 	if err := p.Delete(ctx, pv); err != nil {
 		t.Fatal(err)
 	}
-	// The volume's own name being a link must not lead outside either.
+	// If the volume's directory is itself a symlink, it must not be followed either.
 	if err := os.Symlink(filepath.Dir(outside), pv.Spec.Local.Path); err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestForeignPathIsNotRemoved(t *testing.T) {
 	outside := t.TempDir()
 	pv := buildVolume(options(), "n1", outside)
 	if err := p.Delete(context.Background(), pv); err == nil {
-		t.Error("Delete took a path that is not below the base directory")
+		t.Error("Delete accepted a path that is not below the base directory")
 	}
 	if _, err := os.Stat(outside); err != nil {
 		t.Fatal(err)
@@ -196,7 +196,7 @@ func await(t *testing.T, what string, ok func() bool) {
 		select {
 		case <-tick.C:
 		case <-timeout:
-			t.Fatalf("%s: waited in vain", what)
+			t.Fatalf("%s: timed out", what)
 		}
 	}
 }

@@ -79,7 +79,7 @@ func TestWrongToken(t *testing.T) {
 	wantError(t, err, "different tokens")
 	wantError(t, wrong.Replace(t.Context(), id, none.Term, record(1, "a")), "different tokens")
 
-	// The server checks too, and does not rely on the client to hang up.
+	// The server also checks, and does not rely on the client to close the connection.
 	for _, certificates := range [][]tls.Certificate{wrong.transport.TLSClientConfig.Certificates, nil} {
 		other := s.client(t, "c")
 		other.transport.TLSClientConfig.Certificates = certificates

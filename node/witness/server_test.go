@@ -287,7 +287,8 @@ func TestGarbageChangesNothing(t *testing.T) {
 	wantRecord(t, client, none)
 }
 
-// A body is either refused and changes nothing, or stored so that a restart finds the same.
+// A body is either refused and changes nothing, or is stored and read back unchanged after a
+// restart.
 func FuzzReplace(f *testing.F) {
 	have := record(1, "a")
 	f.Add(encode(f, message{ID: "w", Seen: have.Term, Record: record(2, "b")}))

@@ -58,7 +58,7 @@ func (c *fullCluster) restart(name string) {
 	c.runners[name].cfg.Kubernetes, c.runners[name].cfg.Now = c, func() time.Time { return c.now }
 }
 
-// want runs the members, the last first, and compares what has happened since the last call.
+// want runs the members in reverse order and compares the events since the last call.
 func (c *fullCluster) want(events string) {
 	c.t.Helper()
 	for range 20 {
@@ -101,7 +101,7 @@ func TestFullRotation(t *testing.T) {
 	c.refusal, c.members = nil, c.members[:2]
 	c.want("tokens tokens n1 n2 authorities")
 	if s := c.status(); s.Stage != StageDone || !s.All || s.Problem != "" || len(s.Affected) != 2 || !strings.HasPrefix(s.Affected[1], "n3 was removed") {
-		t.Errorf("in the end: %+v", s)
+		t.Errorf("final status: %+v", s)
 	}
 	if rec, _, err := c.runners["n1"].read(t.Context()); err != nil || rec.Full.Sealed != nil {
 		t.Errorf("the record still contains the keys: %v", err)

@@ -18,7 +18,7 @@ func TestJoinerOfAMemberThatIsBehind(t *testing.T) {
 			if at == StageDrop {
 				c.reach(StageIssue)
 			}
-			c.step("n1", "n3") // the leader has written the stage, and n2 does not know
+			c.step("n1", "n3") // the leader has written the stage, but n2 has not seen it
 			c.step("n1")
 			if s := c.status("n1"); s.Stage != at {
 				t.Fatalf("stage %s", s.Stage)
@@ -48,17 +48,17 @@ func TestJoinerIsAheadOfItsReplica(t *testing.T) {
 			c := newReplicas(t, "n1", "n2", "n3")
 			c.rotate("n1")
 			c.reach(at)
-			c.step("n1", "n1") // on to the next, which it takes first
+			c.step("n1", "n1") // n1 advances to the next stage and applies it first
 			c.pull("n2", "n1")
 			c.step("n1", "n2")
-			c.pull("n1", "n2") // n2's word, and not that of n4, which comes now
+			c.pull("n1", "n2") // n1 gets n2's confirmation, but not the record of n4, which joins next
 			c.admit("n4", "n2")
 			c.begin("n4", "n3")
 			c.step("n4")
 			c.pull("n3", "n1")
 			c.step("n3")
 			c.pull("n1", "n3")
-			c.step("n1", "n1") // all that n1 knows of have taken it
+			c.step("n1", "n1") // all members that n1 knows of have applied the stage
 			if s := c.status("n1"); s.Stage != at.next().next() {
 				t.Fatalf("stage %s", s.Stage)
 			}
@@ -75,7 +75,7 @@ func TestJoinerIsARotationAheadOfItsReplica(t *testing.T) {
 	c := newReplicas(t, "n1", "n2", "n3")
 	c.rotate("n1")
 	c.reach(StageDrop)
-	c.step("n1") // it has ended, which n3 does not know
+	c.step("n1") // the rotation has ended, but n3 has not seen that
 	c.rotate("n1")
 	c.pull("n2", "n1")
 	c.step("n1", "n2")
@@ -122,10 +122,10 @@ func TestJoinerHasANameThatWasUsedBefore(t *testing.T) {
 	c.step("n1")
 	c.pull("n3", "n1")
 	c.step("n1", "n3")
-	c.pull("n1", "n3") // n3's word that it has changed to the new keys, and then it is gone
+	c.pull("n1", "n3") // n1 gets n3's confirmation that it switched to the new keys; then n3 is removed
 	c.remove("n3", "n1")
 	c.pull("n2", "n1")
-	c.admit("n3", "n2") // which has not changed yet
+	c.admit("n3", "n2") // n2 has not switched yet
 	c.step("n2")
 	c.pull("n1", "n2")
 	c.step("n1", "n1")

@@ -21,7 +21,7 @@ const membersPrefix = "/moot/members/"
 type replicas struct {
 	t        testing.TB
 	members  map[string]*member
-	machines int // that there were
+	machines int // number of machines created so far
 }
 
 type member struct {
@@ -48,7 +48,7 @@ func newReplicas(t testing.TB, names ...string) *replicas {
 	return c
 }
 
-// machine is a new one, with a cluster's keys, or its own.
+// machine creates a machine with the given cluster keys, or with new keys if keys is nil.
 func (c *replicas) machine(name string, keys *pki.Material) *member {
 	c.t.Helper()
 	c.machines++
@@ -85,12 +85,12 @@ func (c *replicas) admit(name, by string) {
 	c.machine(name, &keys)
 }
 
-// begin starts a machine that was let in, with a copy of another's replica.
+// begin starts an admitted machine with a copy of another member's replica.
 func (c *replicas) begin(name, from string) {
 	c.t.Helper()
 	m := c.members[name]
 	m.view = copyOf(m.machine, c.members[from].view)
-	m.view.put(membersPrefix+name, []byte(m.machine)) // as its start does, whatever it finds
+	m.view.put(membersPrefix+name, []byte(m.machine)) // like a real start, which always writes the record
 	c.run(m)
 }
 
@@ -132,19 +132,19 @@ func (c *replicas) step(names ...string) {
 	}
 }
 
-// pull brings a member all that another has.
+// pull replicates all changes from another member.
 func (c *replicas) pull(name, from string) {
 	other := c.members[from].view
 	c.members[name].view.pull(other, len(other.changes))
 }
 
-// running names the members that run.
+// running returns the names of the running members.
 func (c *replicas) running() []string {
 	names := slices.Sorted(maps.Keys(c.members))
 	return slices.DeleteFunc(names, func(name string) bool { return c.members[name].runner == nil })
 }
 
-// sync brings every member that runs all that the others have.
+// sync replicates all changes between the running members.
 func (c *replicas) sync() {
 	for _, name := range c.running() {
 		for _, from := range c.running() {
@@ -153,7 +153,7 @@ func (c *replicas) sync() {
 	}
 }
 
-// reach takes the running members to a stage, and each through it.
+// reach advances the rotation to a stage and applies that stage on every running member.
 func (c *replicas) reach(stage Stage) {
 	c.t.Helper()
 	for range 20 {
@@ -189,7 +189,7 @@ func (c *replicas) wantMutualTrust() {
 	wantMutualTrust(c.t, ids)
 }
 
-// wantNewKeysAlone checks that nobody accepts what was replaced.
+// wantNewKeysAlone checks that no member accepts the old keys.
 func (c *replicas) wantNewKeysAlone() {
 	c.t.Helper()
 	pins := map[string]bool{}

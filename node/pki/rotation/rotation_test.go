@@ -18,7 +18,7 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// cluster is some members that share one store, as replication would have it.
+// cluster is a set of members that share one store, which simulates replication.
 type cluster struct {
 	t       *testing.T
 	db      *store.Store
@@ -26,7 +26,7 @@ type cluster struct {
 	leader  string
 	runners map[string]*Runner
 	ids     map[string]*pki.PeerIdentity
-	used    map[string]int // times that keys were put to use
+	used    map[string]int // how many times each member applied keys
 }
 
 func testTime() time.Time { return time.Date(2026, 11, 24, 12, 0, 0, 0, time.UTC) }
@@ -81,7 +81,7 @@ func newCluster(t *testing.T, names ...string) *cluster {
 	return c
 }
 
-// start makes a member's runner, as the start of its daemon does.
+// start creates a member's runner, as its daemon does at startup.
 func (c *cluster) start(name, dir string) {
 	c.t.Helper()
 	r, err := New(Config{
@@ -126,8 +126,7 @@ func (c *cluster) wantMutualTrust() {
 	wantMutualTrust(c.t, c.ids)
 }
 
-// wantMutualTrust checks that all members trust each other, and that each opens what
-// another encrypts.
+// wantMutualTrust checks that all members trust each other and can decrypt each other's gossip.
 func wantMutualTrust(t testing.TB, ids map[string]*pki.PeerIdentity) {
 	t.Helper()
 	for a, i := range ids {
@@ -152,7 +151,7 @@ func wantMutualTrust(t testing.TB, ids map[string]*pki.PeerIdentity) {
 				t.Fatal(err)
 			}
 			if !slices.ContainsFunc(keys, func(key []byte) bool { return bytes.Equal(key, theirs[0]) }) {
-				t.Fatalf("%s cannot open what %s encrypts", a, b)
+				t.Fatalf("%s cannot decrypt what %s encrypts", a, b)
 			}
 		}
 	}
@@ -176,7 +175,7 @@ func TestRotation(t *testing.T) {
 	old := c.pins()
 	c.step("n1", "n2", "n3") // nothing to do
 	if s := c.status(); s.ID != "" || len(c.used) != 0 {
-		t.Fatalf("a rotation that nobody asked for: %+v", s)
+		t.Fatalf("a rotation started without a request: %+v", s)
 	}
 	s, err := c.runners["n2"].Start(t.Context())
 	if err != nil || s.Stage != StageTrust || len(s.Waiting) != 3 || s.By != "n2" {
@@ -185,8 +184,8 @@ func TestRotation(t *testing.T) {
 	if _, err := c.runners["n1"].Start(t.Context()); !errors.Is(err, ErrUnderWay) {
 		t.Errorf("another start: %v", err)
 	}
-	// n3 is away: the rotation waits for it, whoever leads and however often
-	// the others look; the cluster is whole all along.
+	// n3 is offline. The rotation waits for it, regardless of who leads and how often the others
+	// poll. All members trust each other throughout.
 	for range 3 {
 		c.step("n1", "n2")
 		c.wantMutualTrust()
@@ -195,7 +194,7 @@ func TestRotation(t *testing.T) {
 		t.Fatalf("without n3: %+v", s)
 	}
 	if c.used["n1"] != 1 {
-		t.Errorf("keys of one stage were put to use %d times", c.used["n1"])
+		t.Errorf("the keys of one stage were applied %d times", c.used["n1"])
 	}
 	c.leader = "n3"
 	for range 4 {
@@ -203,7 +202,7 @@ func TestRotation(t *testing.T) {
 		c.wantMutualTrust()
 	}
 	if s := c.status(); s.Stage != StageDone || len(s.Waiting) != 0 {
-		t.Fatalf("in the end: %+v", s)
+		t.Fatalf("final status: %+v", s)
 	}
 	for pin, n := range c.pins() {
 		if n != 3 || old[pin] != 0 {
@@ -219,13 +218,13 @@ func TestRotation(t *testing.T) {
 	if err != nil || rec.Sealed != nil {
 		t.Errorf("the record still contains the keys: %v", err)
 	}
-	// And again.
+	// A second rotation.
 	if s, err := c.runners["n1"].Start(t.Context()); err != nil || s.Stage != StageTrust || len(s.Waiting) != 3 {
 		t.Errorf("the next rotation: %+v, %v", s, err)
 	}
 }
 
-// A member that is killed at any moment takes the stage up where it is.
+// A member that is killed at any point resumes the rotation at the current stage.
 func TestRestartDuringARotation(t *testing.T) {
 	c := newCluster(t, "n1", "n2")
 	if _, err := c.runners["n1"].Start(t.Context()); err != nil {
@@ -306,7 +305,7 @@ func TestTheRecordKeepsKeysSecret(t *testing.T) {
 		t.Fatal(err)
 	}
 	if bytes.Contains(rec.Sealed, []byte("PRIVATE")) || len(rec.Sealed) < 100 {
-		t.Errorf("%d bytes, readable", len(rec.Sealed))
+		t.Errorf("the sealed keys (%d bytes) are too short or readable", len(rec.Sealed))
 	}
 	stages, err := c.runners["n1"].unseal(rec)
 	if err != nil || len(stages.Drop) == 0 {
@@ -314,7 +313,7 @@ func TestTheRecordKeepsKeysSecret(t *testing.T) {
 	}
 	rec.Sealed[len(rec.Sealed)-1] ^= 1
 	if _, err := c.runners["n1"].unseal(rec); err == nil {
-		t.Error("a changed record is taken")
+		t.Error("a modified record was accepted")
 	}
 	if _, err := json.Marshal(rec); err != nil {
 		t.Error(err)
@@ -335,7 +334,7 @@ func TestRunEndsWithItsContext(t *testing.T) {
 		case err := <-done:
 			t.Fatalf("run ended: %v", err)
 		case <-t.Context().Done():
-			t.Fatal("the rotation does not end")
+			t.Fatal("the rotation did not finish")
 		default:
 		}
 	}

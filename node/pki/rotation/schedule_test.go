@@ -43,7 +43,7 @@ func TestNobodyIsLockedOut(t *testing.T) {
 	}
 }
 
-// schedule lets things happen to a cluster at random.
+// schedule applies random events to a cluster.
 type schedule struct {
 	*replicas
 	rand *rand.Rand
@@ -54,7 +54,7 @@ func (s *schedule) anyRunning() string {
 	return names[s.rand.IntN(len(names))]
 }
 
-// waiting names those who were let in and have not started yet.
+// waiting returns the names of the admitted machines that have not started yet.
 func (s *schedule) waiting() []string {
 	names := slices.Sorted(maps.Keys(s.members))
 	return slices.DeleteFunc(names, func(name string) bool { return s.members[name].runner != nil })
@@ -64,38 +64,38 @@ func (s *schedule) happen() {
 	s.t.Helper()
 	a, b := s.anyRunning(), s.anyRunning()
 	switch n := s.rand.IntN(100); {
-	case n < 25: // some changes arrive
+	case n < 25: // some changes replicate
 		s.members[a].view.pull(s.members[b].view, 1+s.rand.IntN(4))
-	case n < 40: // all do
+	case n < 40: // all changes replicate
 		s.pull(a, b)
-	case n < 80: // a member looks at the record
+	case n < 80: // a member checks the rotation record
 		s.members[a].leads = s.rand.IntN(2) == 0
 		s.step(a)
 	case n < 84:
 		if _, err := s.members[a].runner.Start(s.t.Context()); err != nil && !errors.Is(err, ErrUnderWay) {
 			s.t.Fatal(err)
 		}
-	case n < 86: // a daemon starts again
+	case n < 86: // a daemon restarts
 		s.run(s.members[a])
-	case n < 92: // a machine joins, and starts at once or later
+	case n < 92: // a machine joins, and starts immediately or later
 		if name, free := s.free(a); free {
 			if s.admit(name, a); s.rand.IntN(3) > 0 && s.tryBegin(name, b) {
 				s.step(name)
 			}
 		}
-	case n < 96: // one that was let in starts for the first time
+	case n < 96: // an admitted machine starts for the first time
 		if names := s.waiting(); len(names) > 0 {
 			s.tryBegin(names[s.rand.IntN(len(names))], a)
 		}
-	default: // one is lost and removed, by a member that has what it had
+	default: // a member is lost, and is removed by a member that has all its changes
 		if s.pull(b, a); a != b && len(s.running()) > 2 && s.knows(b, a) {
 			s.remove(a, b)
 		}
 	}
 }
 
-// tryBegin starts a machine, unless another has its name as far as the member
-// knows whose replica it copies: it ends then, and is started again.
+// tryBegin starts a machine, unless the replica that it copies lists another machine under its
+// name. A real daemon exits in that case and is restarted.
 func (s *schedule) tryBegin(name, from string) bool {
 	key := membersPrefix + name
 	reg, known := s.members[from].view.under(key, key+"~")[key]
@@ -118,8 +118,8 @@ func (s *schedule) free(by string) (string, bool) {
 	return "", false
 }
 
-// knows reports whether a member has all that was ever registered by a name: what
-// two do with one name and do not know of each other is another matter.
+// knows reports whether a member has every change to the member record of a name. Concurrent use of
+// one name by two machines is outside the scope of this test.
 func (s *schedule) knows(member, name string) bool {
 	has := s.members[member].view.has
 	return !slices.ContainsFunc(s.running(), func(other string) bool {

@@ -11,11 +11,11 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// view is a member's replica, in memory. Of two changes of a key the later wins;
-// changes come to another view in the order in which they came to this one.
+// view is a member's in-memory replica. The last write to a key wins. Changes replicate to another
+// view in the order in which they arrived in this one.
 type view struct {
 	origin  string
-	changes []change // as they came here
+	changes []change // in order of arrival
 	newest  map[string]int
 	has     map[dot]bool
 }
@@ -36,14 +36,14 @@ func newView(origin string) *view {
 	return &view{origin: origin, newest: map[string]int{}, has: map[dot]bool{}}
 }
 
-// copyOf is what a new replica begins with.
+// copyOf returns a new replica that starts as a copy of from.
 func copyOf(origin string, from *view) *view {
 	v := newView(origin)
 	v.pull(from, len(from.changes))
 	return v
 }
 
-// pull takes in the next n changes of another that are missing here.
+// pull applies the next n changes of another view that are missing here.
 func (v *view) pull(from *view, n int) {
 	for _, c := range from.changes {
 		if n == 0 {
@@ -76,7 +76,7 @@ func (v *view) put(key string, value []byte) {
 	v.apply(change{dot: dot{v.origin, seq + 1}, timestamp: timestamp + 1, key: key, value: value})
 }
 
-// under returns what the keys from the first on and before the end hold.
+// under returns the current entries with keys in [first, end).
 func (v *view) under(first, end string) map[string]change {
 	found := map[string]change{}
 	for key, at := range v.newest {
@@ -87,7 +87,7 @@ func (v *view) under(first, end string) map[string]change {
 	return found
 }
 
-// Range is [Store]'s.
+// Range implements [Store].
 func (v *view) Range(_ context.Context, req store.RangeRequest) (store.RangeResult, error) {
 	end := string(req.End)
 	if end == "" {
@@ -103,7 +103,7 @@ func (v *view) Range(_ context.Context, req store.RangeRequest) (store.RangeResu
 	return out, nil
 }
 
-// Txn is [Store]'s. It knows what a runner asks for.
+// Txn implements [Store]. It supports only the requests that a runner makes.
 func (v *view) Txn(ctx context.Context, t store.Txn) (store.TxnResult, error) {
 	for _, c := range t.If {
 		if c.Target != store.TargetMod || c.Relation != store.Equal {
