@@ -25,7 +25,7 @@ func TestArgs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if opts.EventTTL.Hours() != 2 || !opts.Features.EnableProfiling || opts.GenericServerRunOptions.MaxRequestsInFlight != 77 {
-		t.Error("user's flags are lost")
+		t.Error("the user's flags are missing")
 	}
 	if got := strings.Join(opts.Admission.GenericAdmission.EnablePlugins, ","); got != "NodeRestriction,AlwaysPullImages" {
 		t.Errorf("admission plugins %s", got)
@@ -34,7 +34,7 @@ func TestArgs(t *testing.T) {
 		t.Errorf("authorization modes %s", got)
 	}
 	if opts.Etcd.StorageConfig.Transport.ServerList[0] != "unix:///run/x/etcd.sock" || opts.Etcd.DefaultStorageMediaType != "application/json" || !opts.AllowPrivileged || !opts.EnableAggregatorRouting {
-		t.Error("the daemon's flags are lost")
+		t.Error("the daemon's flags are missing")
 	}
 }
 
@@ -61,7 +61,7 @@ func TestArgsRefused(t *testing.T) {
 	}
 }
 
-// Feature gates are the process's, so that this test has one of its own.
+// Feature gates are global to the process, so this test runs in a child process.
 func TestCBORIsRefused(t *testing.T) {
 	const inside = "MOOT_TEST_CBOR"
 	if os.Getenv(inside) != "" {
@@ -77,7 +77,7 @@ func TestCBORIsRefused(t *testing.T) {
 	}
 }
 
-// As above.
+// This test also runs in a child process, because feature gates are global.
 func TestOlderMinorIsServed(t *testing.T) {
 	const inside = "MOOT_TEST_MINOR"
 	if os.Getenv(inside) != "" {
@@ -86,8 +86,8 @@ func TestOlderMinorIsServed(t *testing.T) {
 		if _, err := New(cfg); err != nil {
 			t.Fatal(err)
 		}
-		if got := int(utilfeature.DefaultMutableFeatureGate.EmulationVersion().Minor()); got != cfg.Minor { //nolint:gosec // some dozens
-			t.Fatalf("features are those of 1.%d, want 1.%d", got, cfg.Minor)
+		if got := int(utilfeature.DefaultMutableFeatureGate.EmulationVersion().Minor()); got != cfg.Minor { //nolint:gosec // minor versions are small
+			t.Fatalf("feature gates emulate 1.%d, want 1.%d", got, cfg.Minor)
 		}
 		return
 	}

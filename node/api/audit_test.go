@@ -12,8 +12,8 @@ import (
 
 func (n *node) auditLog() string { return n.Socket + ".audit" }
 
-// checkAudit has the log record who wrote, without the contents and without a policy
-// of the user's.
+// checkAudit checks that, without a user-supplied policy, the audit log records who wrote an object
+// but not its contents.
 func checkAudit(t *testing.T, n *node) {
 	secrets := n.client.CoreV1().Secrets("default")
 	_, err := secrets.Create(t.Context(), &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Name: "audited"}, StringData: map[string]string{"a": "hidden"}}, metav1.CreateOptions{})
@@ -36,6 +36,6 @@ func checkAudit(t *testing.T, n *node) {
 		}
 	}
 	if strings.Count(text, "\n") != 2 || !strings.Contains(text, `"verb":"create"`) || !strings.Contains(text, `"username":"`) || strings.Contains(text, "hidden") {
-		t.Errorf("the log has\n%s", text)
+		t.Errorf("unexpected audit log:\n%s", text)
 	}
 }

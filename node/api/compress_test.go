@@ -34,12 +34,12 @@ func checkLargeObjects(t *testing.T, p *plane) {
 		same, err := maps.Update(t.Context(), made, metav1.UpdateOptions{})
 		check(t, err)
 		if same.ResourceVersion != made.ResourceVersion {
-			t.Errorf("%s has changed from %s to %s by an update that changes nothing", name, made.ResourceVersion, same.ResourceVersion)
+			t.Errorf("%s: a no-op update changed the resource version from %s to %s", name, made.ResourceVersion, same.ResourceVersion)
 		}
 		patched, err := maps.Patch(t.Context(), name, types.MergePatchType, []byte(`{"metadata":{"labels":{"a":"b"}}}`), metav1.PatchOptions{})
 		check(t, err)
 		if patched.Data["x"] != text || patched.Labels["a"] != "b" {
-			t.Errorf("%s is another after a patch", name)
+			t.Errorf("%s has the wrong data or labels after a patch", name)
 		}
 		check(t, maps.Delete(t.Context(), name, metav1.DeleteOptions{}))
 	}

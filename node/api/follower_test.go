@@ -13,8 +13,8 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// checkFollower checks that a follower makes none of the leader's writes, serves the custom
-// resources that the leader has established, and does the pending work once it leads.
+// checkFollower checks that a follower makes no leader-only writes, serves the custom resources
+// that the leader has established, and does the pending work once it becomes leader.
 func checkFollower(t *testing.T, p *plane) {
 	t.Helper()
 	kinds, err := apiextensionsclient.NewForConfig(p.admin)
@@ -33,11 +33,11 @@ func checkFollower(t *testing.T, p *plane) {
 	asked := p.asked.Load()
 	_, err = definitions.Create(t.Context(), boatKind("example.net"), metav1.CreateOptions{})
 	check(t, err)
-	await(t, "controllers to want to write", func(context.Context) bool { return p.asked.Load() > asked+5 })
+	await(t, "controllers to attempt writes", func(context.Context) bool { return p.asked.Load() > asked+5 })
 	kind, err := definitions.Get(t.Context(), "boats.example.net", metav1.GetOptions{})
 	check(t, err)
 	if len(kind.Status.Conditions) > 0 {
-		t.Errorf("conditions by one that does not lead: %+v", kind.Status.Conditions)
+		t.Errorf("a follower set conditions: %+v", kind.Status.Conditions)
 	}
 
 	// Objects that arrive out of order are not deleted as orphans.
@@ -45,11 +45,11 @@ func checkFollower(t *testing.T, p *plane) {
 	check(t, err)
 	p.copyStored(t, "/registry/apiregistration.k8s.io/apiservices/v1."+from, from, "early.example.net")
 	asked = p.asked.Load()
-	await(t, "APIService to be refused deletion", func(context.Context) bool { return p.asked.Load() > asked+5 })
+	await(t, "the APIService deletion to be refused", func(context.Context) bool { return p.asked.Load() > asked+5 })
 	_, err = services.ApiregistrationV1().APIServices().Get(t.Context(), "v1.early.example.net", metav1.GetOptions{})
 	check(t, err)
 	if n := p.claims.Load() - before; n != 0 {
-		t.Errorf("%d writes of the leader by one that does not lead", n)
+		t.Errorf("a follower made %d leader-only writes", n)
 	}
 
 	p.follows.Store(false)

@@ -19,8 +19,8 @@ import (
 	watchtools "k8s.io/client-go/tools/watch"
 )
 
-// askWithin bounds a request that must not wait. Upstream waits 3 s for a state
-// to come before it fails, and for ever for an event.
+// askWithin bounds a request that must not block. Upstream waits 3 s for a resource version before
+// it fails, and waits forever for an event.
 const askWithin = patience
 
 // TestNodes runs clients against two nodes that replicate.
@@ -34,17 +34,17 @@ func TestNodes(t *testing.T) {
 	t.Run("moving clients", func(t *testing.T) { checkMoving(t, nodes) })
 }
 
-// answer is what a raw request gets.
+// answer is the response to a raw request.
 type answer struct {
 	code   int
-	status metav1.Status // of a failure
-	names  int           // of a list
+	status metav1.Status // set for a failure
+	names  int           // number of items in a list
 	token  string
 	events []metav1.WatchEvent
 }
 
-// ask sends a request of any query to the things of a namespace. A watch is read
-// up to its first error or bookmark.
+// ask sends a request with an arbitrary path and query. It reads a watch up to the first error or
+// bookmark.
 func ask(t *testing.T, n *node, method, path string) answer {
 	t.Helper()
 	client, err := rest.HTTPClientFor(n.admin)
@@ -55,7 +55,7 @@ func ask(t *testing.T, n *node, method, path string) answer {
 	check(t, err)
 	resp, err := client.Do(req)
 	check(t, err)
-	defer resp.Body.Close() //nolint:errcheck // read as far as it goes
+	defer resp.Body.Close() //nolint:errcheck // the body is only read
 	a := answer{code: resp.StatusCode}
 	if strings.Contains(path, "watch") && a.code == http.StatusOK {
 		a.readEvents(t, path, resp.Body)
@@ -109,7 +109,7 @@ func checkForeign(t *testing.T, nodes []*node) {
 		check(t, err)
 		page, err := other.client.CoreV1().ConfigMaps("default").List(t.Context(), metav1.ListOptions{LabelSelector: "test=foreign", Limit: 3})
 		check(t, err)
-		// One of its own versions that is in the future, because its state was lost.
+		// One of the node's own versions that is in the future, as after a loss of state.
 		lost := fmt.Sprint(n.store.Revision() + 3600*100_000<<16)
 		const label = "labelSelector=test%3Dforeign&"
 		for _, rv := range []string{list.ResourceVersion, lost} {
@@ -127,12 +127,12 @@ func checkForeign(t *testing.T, nodes []*node) {
 			t.Errorf("continue from the newest state: %+v", got)
 		}
 		if got = ask(t, n, "GET", path+"?"+label+"resourceVersion=nonsense"); got.code != http.StatusBadRequest && got.code != http.StatusUnprocessableEntity {
-			t.Errorf("nonsense: %+v", got)
+			t.Errorf("invalid resource version: %+v", got)
 		}
 		if got = ask(t, n, "DELETE", path+"?labelSelector=test%3Dnothing&resourceVersion="+list.ResourceVersion); got.code != http.StatusOK {
 			t.Errorf("delete of a collection: %+v", got)
 		}
-		// In a body it is a conflict, with or without the filter.
+		// In a request body, a foreign version is a conflict, with or without the filter.
 		thing := list.Items[0].DeepCopy()
 		thing.Data = map[string]string{"a": "b"}
 		if _, err := n.client.CoreV1().ConfigMaps("default").Update(t.Context(), thing, metav1.UpdateOptions{}); !apierrors.IsConflict(err) {
@@ -171,8 +171,8 @@ func expectExpired(t *testing.T, what string, got answer) {
 	}
 }
 
-// checkRetryWatcher moves the client that tries for ever on some errors: it must
-// end, and say so to its user.
+// checkRetryWatcher moves a RetryWatcher to another node. That client retries forever on some
+// errors; here it must stop and report the error to its caller.
 func checkRetryWatcher(t *testing.T, nodes []*node) {
 	list, err := nodes[1].client.CoreV1().ConfigMaps("default").List(t.Context(), metav1.ListOptions{})
 	check(t, err)
@@ -186,15 +186,15 @@ func checkRetryWatcher(t *testing.T, nodes []*node) {
 		case event, ok := <-watcher.ResultChan():
 			if ok && event.Type == watch.Error {
 				if err := apierrors.FromObject(event.Object); !apierrors.IsResourceExpired(err) {
-					t.Errorf("the watch ends with %v", err)
+					t.Errorf("the watch ended with %v, want an expired error", err)
 				}
 				return
 			}
 			if !ok {
-				t.Fatal(errors.New("the watch ends without a word"))
+				t.Fatal(errors.New("the watch ended without an error event"))
 			}
 		case <-late.C:
-			t.Fatal("the watch goes on for ever")
+			t.Fatal("the watch did not end")
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"k8s.io/kube-aggregator/pkg/client/clientset_generated/clientset"
 )
 
-// noServer stands for the API server behind the filter: it counts what arrives.
+// noServer replaces the API server behind the filter and counts the requests that reach it.
 type noServer struct{ sent atomic.Int32 }
 
 var errArrived = errors.New("arrived")
@@ -66,8 +66,8 @@ func TestLeaderOnly(t *testing.T) {
 	}
 }
 
-// Clients as the API server's controllers have them, on a node that does not
-// lead, then does.
+// TestLeaderWrites uses the same kind of client as the API server's controllers, on a node that is
+// first a follower and then the leader.
 func TestLeaderWrites(t *testing.T) {
 	var leads atomic.Bool
 	stopped, asked := make(chan struct{}), make(chan struct{}, 1)
@@ -94,13 +94,13 @@ func TestLeaderWrites(t *testing.T) {
 	}
 
 	if err := create(t.Context(), "v1.apps"); !errors.Is(err, errArrived) {
-		t.Errorf("create of our own: %v", err)
+		t.Errorf("create of a built-in APIService: %v", err)
 	}
 	if err := services.Delete(t.Context(), "v1.example.org", metav1.DeleteOptions{}); !apierrors.IsNotFound(err) {
 		t.Errorf("delete: %v, want not found", err)
 	}
 	if n := server.sent.Load(); n != 1 {
-		t.Errorf("%d requests have arrived, want 1", n)
+		t.Errorf("%d requests reached the server, want 1", n)
 	}
 
 	cancelled, cancel := context.WithCancel(t.Context())
@@ -110,21 +110,21 @@ func TestLeaderWrites(t *testing.T) {
 	}
 
 	held := make(chan error, 1)
-	<-asked // before
+	<-asked // drain the signal from an earlier request
 	go func() { held <- create(t.Context(), "v1.example.org") }()
-	for range 3 { // it waits in the filter
+	for range 3 { // the request blocks in the filter
 		select {
 		case <-asked:
 		case err := <-held:
-			t.Fatalf("create is not held: %v", err)
+			t.Fatalf("create did not block: %v", err)
 		}
 	}
 	if n := server.sent.Load(); n != 1 {
-		t.Errorf("%d requests have arrived before this node leads, want 1", n)
+		t.Errorf("%d requests reached the server before this node became leader, want 1", n)
 	}
 	leads.Store(true)
 	if err := <-held; !errors.Is(err, errArrived) {
-		t.Errorf("held create: %v", err)
+		t.Errorf("blocked create: %v", err)
 	}
 	if err := services.Delete(t.Context(), "v1.example.org", metav1.DeleteOptions{}); !errors.Is(err, errArrived) {
 		t.Errorf("delete by the leader: %v", err)
@@ -133,6 +133,6 @@ func TestLeaderWrites(t *testing.T) {
 	go func() { held <- create(t.Context(), "v1.example.org") }()
 	close(stopped)
 	if err := <-held; !errors.Is(err, errStopped) {
-		t.Errorf("held when the server stops: %v", err)
+		t.Errorf("blocked create when the server stops: %v", err)
 	}
 }

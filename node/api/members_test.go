@@ -92,12 +92,12 @@ func TestMembers(t *testing.T) {
 	who := newCrowd(names...)
 	cfg := p.term(1, nil)
 	cfg.Node, cfg.Nodes, cfg.Changed, cfg.Report = "elsewhere", who.members, who.changed, who.tell
-	cfg.NodeGrace = 12 * time.Second // no kubelet renews: the leader does
+	cfg.NodeGrace = 12 * time.Second // no kubelet renews the Leases; the leader does
 	cfg.APIServers = func() []netip.AddrPort { return nil }
 	started := time.Now()
 	run(t, "term", func(ctx context.Context) error { return sched.Run(ctx, cfg) })
-	for _, name := range names { // else the pods go to those that are ready first
-		await(t, name+" to take pods", func(ctx context.Context) bool {
+	for _, name := range names { // otherwise all pods go to the first ready nodes
+		await(t, name+" to accept pods", func(ctx context.Context) bool {
 			node, err := p.client.CoreV1().Nodes().Get(ctx, name, metav1.GetOptions{})
 			return err == nil && len(node.Spec.Taints) == 0
 		})
@@ -110,11 +110,11 @@ func TestMembers(t *testing.T) {
 	who.set(sched.NodeSuspect, "n2")
 	since := time.Now()
 	awaitEndpoints(t, p, "web", func(ready map[string]int) bool { return ready["n2"] == 0 && len(ready) == 2 })
-	t.Logf("a silent node's pods are out of the endpoints after %s", time.Since(since).Round(time.Millisecond))
+	t.Logf("a suspect node's pods were removed from the endpoints after %s", time.Since(since).Round(time.Millisecond))
 	who.set(sched.NodeAlive, "n2")
 	since = time.Now()
 	awaitEndpoints(t, p, "web", func(ready map[string]int) bool { return len(ready) == 3 })
-	t.Logf("and back after %s", time.Since(since).Round(time.Millisecond))
+	t.Logf("the pods were back in the endpoints after %s", time.Since(since).Round(time.Millisecond))
 	sameStatus(t, first, podsByName(t, p, "web"))
 
 	// A node that restarts keeps its pods and endpoints and gets no new ones.
@@ -123,7 +123,7 @@ func TestMembers(t *testing.T) {
 	serve(t, p, "other", 4)
 	for _, pod := range podsByName(t, p, "other") {
 		if pod.Spec.NodeName == "n3" {
-			t.Error("a pod was bound to a node that restarts")
+			t.Error("a pod was bound to a restarting node")
 		}
 	}
 	sameStatus(t, first, podsByName(t, p, "web"))
@@ -138,7 +138,7 @@ func TestMembers(t *testing.T) {
 	checkLeft(t, p, who)
 }
 
-// checkEviction: a Job's pod does not wait for a node that died alone.
+// checkEviction checks that a Job's pod is evicted without delay when a single node dies.
 func checkEviction(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	who.set(sched.NodeDead, "n2")
@@ -153,8 +153,8 @@ func checkEviction(t *testing.T, p *plane, who *fakeMembership) {
 	who.set(sched.NodeAlive, "n2")
 }
 
-// checkDeath: a dead node's pods are replaced elsewhere; when it is back it is
-// ready and takes pods again. All the while, the others' Leases are renewed.
+// checkDeath checks that a dead node's pods are replaced elsewhere, and that the node is ready and
+// accepts pods when it returns. The other nodes' Leases are renewed throughout.
 func checkDeath(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	who.set(sched.NodeDead, "n2")
@@ -191,8 +191,8 @@ func checkDeath(t *testing.T, p *plane, who *fakeMembership) {
 	})
 }
 
-// checkMajority: when two of three are lost at once, both are not ready, and the
-// last runs what may run twice. A Job waits, until its nodes are back.
+// checkMajority loses two of three nodes at once. Both become not ready, and the remaining node
+// runs the pods that may run twice. A Job waits until its nodes return.
 func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	before := podsByName(t, p, "job")
@@ -201,9 +201,9 @@ func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 	for _, name := range []string{"n2", "n3"} {
 		await(t, name+" to be not ready", func(ctx context.Context) bool { return !nodeReady(ctx, p, name) })
 	}
-	t.Logf("two of three are not ready after %s", time.Since(since).Round(time.Millisecond))
+	t.Logf("two of three nodes are not ready after %s", time.Since(since).Round(time.Millisecond))
 	awaitEndpoints(t, p, "web", func(ready map[string]int) bool { return ready["n2"]+ready["n3"] == 0 })
-	await(t, "all of web on n1", func(context.Context) bool {
+	await(t, "all web pods on n1", func(context.Context) bool {
 		live := 0
 		for _, pod := range podsByName(t, p, "web") {
 			if pod.DeletionTimestamp == nil && pod.Spec.NodeName == "n1" {
@@ -212,11 +212,11 @@ func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 		}
 		return live == 6
 	})
-	t.Logf("their pods are bound to the last after %s", time.Since(since).Round(time.Millisecond))
+	t.Logf("their pods are bound to the remaining node after %s", time.Since(since).Round(time.Millisecond))
 	if who.verdict("n2") != sched.VerdictMassFailure || who.verdict("n3") != sched.VerdictMassFailure {
 		t.Errorf("verdicts %s, %s", who.verdict("n2"), who.verdict("n3"))
 	}
-	for _, name := range []string{"n2", "n3"} { // upstream has had its chance
+	for _, name := range []string{"n2", "n3"} { // give upstream's controller the chance to evict
 		await(t, "upstream's taint of "+name, func(ctx context.Context) bool { return tainted(ctx, t, p, name, corev1.TaintNodeUnreachable) })
 	}
 	actAsKubelet(t, p, "web")
@@ -230,11 +230,11 @@ func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 	after := podsByName(t, p, "job")
 	for name, pod := range before {
 		if after[name] == nil || after[name].DeletionTimestamp != nil && pod.DeletionTimestamp == nil {
-			t.Errorf("%s of a Job on %s was evicted", name, pod.Spec.NodeName)
+			t.Errorf("Job pod %s on %s was evicted", name, pod.Spec.NodeName)
 		}
 	}
 	if len(after) != len(before) {
-		t.Errorf("%d pods of a Job, were %d", len(after), len(before))
+		t.Errorf("the Job has %d pods, want %d", len(after), len(before))
 	}
 }
 
@@ -243,8 +243,8 @@ func nodeReady(ctx context.Context, p *plane, name string) bool {
 	return err == nil && node.Status.Conditions[0].Status == corev1.ConditionTrue
 }
 
-// startJob makes a Job with a pod on each node, which does not tolerate the loss
-// of its node for a moment.
+// startJob creates a Job with one pod on each node. The pods tolerate an unreachable node for zero
+// seconds.
 func startJob(t *testing.T, p *plane, name string, pods int32) {
 	t.Helper()
 	labels := map[string]string{"app": name}
@@ -278,7 +278,7 @@ func startJob(t *testing.T, p *plane, name string, pods int32) {
 	actAsKubelet(t, p, name)
 }
 
-// checkLeft: nothing of a member that has left stays.
+// checkLeft checks that nothing remains of a member that has left.
 func checkLeft(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	who.set(sched.NodeLeft, "n3")
@@ -310,7 +310,7 @@ func makeNode(t *testing.T, p *plane, name string) {
 	check(t, err)
 }
 
-// serve makes a Deployment and a Service and waits until its pods are ready.
+// serve creates a Deployment and a Service and waits until the pods are ready.
 func serve(t *testing.T, p *plane, name string, replicas int32) {
 	t.Helper()
 	labels := map[string]string{"app": name}
@@ -355,7 +355,7 @@ func serve(t *testing.T, p *plane, name string, replicas int32) {
 	})
 }
 
-// actAsKubelet says that the pods of name run and are ready.
+// actAsKubelet marks the named app's pods as running and ready.
 func actAsKubelet(t *testing.T, p *plane, name string) {
 	t.Helper()
 	i := 0
@@ -389,7 +389,7 @@ func podsByName(t *testing.T, p *plane, name string) map[string]*corev1.Pod {
 	return out
 }
 
-// awaitEndpoints waits until the function is accepts a Service's ready endpoints, counted by node.
+// awaitEndpoints waits until the predicate accepts a Service's ready endpoints, counted by node.
 func awaitEndpoints(t *testing.T, p *plane, service string, is func(ready map[string]int) bool) {
 	t.Helper()
 	await(t, "endpoints of "+service, func(ctx context.Context) bool {

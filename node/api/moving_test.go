@@ -62,14 +62,14 @@ func checkMoving(t *testing.T, nodes []*node) {
 		counter, err := n.client.CoreV1().ConfigMaps("default").Get(t.Context(), "counter", metav1.GetOptions{})
 		check(t, err)
 		if counter.Data["n"] != strconv.Itoa(counted) {
-			t.Errorf("node %d counts %s, and %d changes succeeded", n.Number, counter.Data["n"], counted)
+			t.Errorf("node %d has counter %s, but %d increments succeeded", n.Number, counter.Data["n"], counted)
 		}
 	}
-	t.Logf("%d moves under %d writes; a client counted to %d", moves, written.Load(), counted)
+	t.Logf("%d moves during %d writes; the counter reached %d", moves, written.Load(), counted)
 }
 
-// informer is upstream's, but for the pause after each move, which would grow
-// to half a minute.
+// informer works like upstream's, but without the backoff after each move, which would grow to half
+// a minute.
 func informer(t *testing.T, config *rest.Config) cache.Store {
 	t.Helper()
 	client, err := kubernetes.NewForConfig(config)
@@ -133,12 +133,12 @@ func countOn(ctx context.Context, t *testing.T, nodes []*node) int {
 		}
 		read, err := here.Get(t.Context(), name, metav1.GetOptions{ResourceVersion: object.ResourceVersion})
 		if err != nil || read.Data["n"] != strconv.Itoa(counted) {
-			t.Errorf("get %v after it counted to %d: %v", read.Data, counted, err)
+			t.Errorf("get returned %v after the counter reached %d: %v", read.Data, counted, err)
 			return counted
 		}
 		list, err := here.List(t.Context(), metav1.ListOptions{ResourceVersion: object.ResourceVersion, FieldSelector: "metadata.name=" + name})
 		if err != nil || len(list.Items) != 1 || list.Items[0].Data["n"] != strconv.Itoa(counted) {
-			t.Errorf("list %v after it counted to %d: %v", list.Items, counted, err)
+			t.Errorf("list returned %v after the counter reached %d: %v", list.Items, counted, err)
 			return counted
 		}
 		read.Data["n"] = strconv.Itoa(counted + 1)

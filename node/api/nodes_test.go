@@ -36,7 +36,7 @@ import (
 // replication run in the test process.
 const (
 	serveEnv   = "MOOT_TEST_SERVE"    // a node, in JSON
-	noGuardEnv = "MOOT_TEST_NO_GUARD" // to see the tests fail
+	noGuardEnv = "MOOT_TEST_NO_GUARD" // disables the filter, to see the tests fail
 )
 
 // node is a member of a test's cluster.
@@ -50,17 +50,17 @@ type node struct {
 	admin     *rest.Config
 	client    kubernetes.Interface
 	mu        sync.Mutex
-	applied   int64       // by the peer, of this store's revisions
+	applied   int64       // this store's last revision that the peer has applied
 	held      []heldWrite // in order
 }
 
-// heldWrite is a write that waits for the peer to have it.
+// heldWrite is a write whose reply is delayed until the peer has applied it.
 type heldWrite struct {
 	revision int64
 	release  func()
 }
 
-// hold is [store.Config.DelayReply].
+// hold implements [store.Config.DelayReply].
 func (n *node) hold(revision int64, release func()) {
 	n.mu.Lock()
 	n.held = append(n.held, heldWrite{revision, release})
@@ -68,7 +68,7 @@ func (n *node) hold(revision int64, release func()) {
 	n.settle(0)
 }
 
-// settle answers the writes that the peer has.
+// settle releases the replies to the writes that the peer has applied.
 func (n *node) settle(applied int64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -83,7 +83,7 @@ func (n *node) settle(applied int64) {
 func TestServeNode(t *testing.T) {
 	spec := os.Getenv(serveEnv)
 	if spec == "" {
-		t.Skip("run by others")
+		t.Skip("runs only as a child process of other tests")
 	}
 	var n node
 	check(t, json.Unmarshal([]byte(spec), &n))
@@ -107,14 +107,14 @@ func TestServeNode(t *testing.T) {
 	server, err := api.New(cfg)
 	check(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
-	go func() { // its parent's end ends it too
+	go func() { // exit when the parent process exits
 		_, _ = io.Copy(io.Discard, os.Stdin)
 		cancel()
 	}()
 	go func() {
 		select {
 		case <-server.Ready():
-			fmt.Println("serving") //nolint:forbidigo // to the parent
+			fmt.Println("serving") //nolint:forbidigo // read by the parent process
 		case <-ctx.Done():
 		}
 	}()
@@ -131,11 +131,10 @@ func (n *node) keys(t *testing.T) *pki.Bundle {
 	return keys
 }
 
-// startNodes starts a cluster of two nodes whose clocks differ and whose changes
-// take some time to the other.
+// startNodes starts a cluster of two nodes with different clocks and delayed replication.
 func startNodes(t *testing.T) []*node {
 	t.Helper()
-	klog.SetSlogLogger(slog.New(slog.DiscardHandler)) // upstream says something of each broken connection
+	klog.SetSlogLogger(slog.New(slog.DiscardHandler)) // upstream logs every broken connection
 	dir := t.TempDir()
 	nodes := []*node{}
 	for i := range 2 {
@@ -146,7 +145,7 @@ func startNodes(t *testing.T) []*node {
 	nodes[0].keys(t)
 	run(t, "replication to 2", func(ctx context.Context) error { return replicate(ctx, nodes[0], nodes[1]) })
 	run(t, "replication to 1", func(ctx context.Context) error { return replicate(ctx, nodes[1], nodes[0]) })
-	for _, n := range nodes { // the second finds the cluster made
+	for _, n := range nodes { // the second node finds the cluster initialized
 		n.serve(t)
 	}
 	return nodes
@@ -171,7 +170,7 @@ func (n *node) open(t *testing.T, dir string, ahead time.Duration) {
 	<-server.Ready()
 }
 
-// serve runs the node's API server in a process of its own.
+// serve runs the node's API server in a separate process.
 func (n *node) serve(t *testing.T) {
 	t.Helper()
 	spec, err := json.Marshal(n)
@@ -199,7 +198,7 @@ func (n *node) serve(t *testing.T) {
 	check(t, err)
 }
 
-// replicate carries changes from one node to the other, late.
+// replicate copies changes from one node to the other with a delay.
 func replicate(ctx context.Context, from, to *node) error {
 	tail, err := from.store.Tail(ctx, to.store.Vector())
 	if err != nil {
@@ -209,7 +208,7 @@ func replicate(ctx context.Context, from, to *node) error {
 	for {
 		frame, err := tail.Next(ctx)
 		if err == nil {
-			late := time.NewTimer(rand.N(40 * time.Millisecond)) //nolint:gosec // any will do
+			late := time.NewTimer(rand.N(40 * time.Millisecond)) //nolint:gosec // jitter needs no secure randomness
 			select {
 			case <-late.C:
 			case <-ctx.Done():
@@ -227,11 +226,11 @@ func replicate(ctx context.Context, from, to *node) error {
 	}
 }
 
-// release answers all writes: there is nobody to wait for any more.
+// release replies to all pending writes once replication has stopped.
 func (n *node) release() { n.settle(1<<63 - 1) }
 
-// relay is the address of a client's server: a relay to one node, which can be
-// moved to another. All that is open breaks then, as when the node dies.
+// relay is a proxy that forwards clients to one node and can be moved to another. A move breaks all
+// open connections, as if the node had died.
 type relay struct {
 	listener net.Listener
 	mu       sync.Mutex
@@ -263,7 +262,7 @@ func startRelay(t *testing.T, to *node) *relay {
 	return r
 }
 
-// config is that of a client of the relay.
+// config returns the client configuration for the relay.
 func (r *relay) config() *rest.Config {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -273,7 +272,7 @@ func (r *relay) config() *rest.Config {
 }
 
 func (r *relay) carry(client net.Conn) {
-	defer client.Close() //nolint:errcheck // broken off
+	defer client.Close() //nolint:errcheck // the connection is being dropped
 	r.mu.Lock()
 	to := r.to
 	r.mu.Unlock()
@@ -284,7 +283,7 @@ func (r *relay) carry(client net.Conn) {
 	if err != nil {
 		return
 	}
-	defer server.Close() //nolint:errcheck // broken off
+	defer server.Close() //nolint:errcheck // the connection is being dropped
 	if !r.keep(to, client, server) {
 		return
 	}
@@ -298,7 +297,8 @@ func (r *relay) carry(client net.Conn) {
 	delete(r.open, server)
 }
 
-// keep notes connections to be broken by the next move, unless that has been.
+// keep registers connections for the next move to close. It returns false if the relay has already
+// moved.
 func (r *relay) keep(to *node, conns ...net.Conn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -311,7 +311,7 @@ func (r *relay) keep(to *node, conns ...net.Conn) bool {
 	return true
 }
 
-// move breaks all connections and leads new ones to another node.
+// move breaks all connections and forwards new ones to another node.
 func (r *relay) move(to *node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

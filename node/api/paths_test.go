@@ -10,10 +10,10 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// ownPath is answered beside the Kubernetes API.
+// ownPath is served alongside the Kubernetes API.
 const ownPath = "/moot/test"
 
-// checkPaths has users read Moot's own paths: only those who were granted it can.
+// checkPaths checks that only authorized users can read Moot's own paths.
 func checkPaths(t *testing.T, n *node) {
 	ask := func(user, method string) int {
 		t.Helper()
@@ -32,10 +32,10 @@ func checkPaths(t *testing.T, n *node) {
 		t.Errorf("the administrator gets status %d", code)
 	}
 	if code := ask("", http.MethodPost); code != http.StatusMethodNotAllowed {
-		t.Errorf("the administrator writes and gets status %d", code)
+		t.Errorf("a write by the administrator gets status %d", code)
 	}
 	if code := ask("jane", http.MethodGet); code != http.StatusForbidden {
-		t.Errorf("a user without the right gets status %d", code)
+		t.Errorf("a user without permission gets status %d", code)
 	}
 	name := metav1.ObjectMeta{Name: "reads-moot"}
 	_, err := n.client.RbacV1().ClusterRoles().Create(t.Context(), &rbacv1.ClusterRole{
@@ -49,7 +49,7 @@ func checkPaths(t *testing.T, n *node) {
 	check(t, err)
 	for began := time.Now(); ask("jane", http.MethodGet) != http.StatusOK; { // the server learns of the grant a moment later
 		if time.Since(began) > patience {
-			t.Fatal("a user with the right is refused")
+			t.Fatal("a user with permission is refused")
 		}
 	}
 }

@@ -20,7 +20,7 @@ func policyPatch(value string) []byte {
 	return fmt.Appendf(nil, `{"metadata":{"annotations":{%q:%s}}}`, partition.Annotation, value)
 }
 
-// checkPolicyChanges: a Deployment's policy reaches its pods, and leaves them again.
+// checkPolicyChanges checks that setting and removing a Deployment's policy propagates to its pods.
 func checkPolicyChanges(t *testing.T, p *plane, name string) {
 	t.Helper()
 	for _, step := range []struct {
@@ -41,8 +41,8 @@ func checkPolicyChanges(t *testing.T, p *plane, name string) {
 	}
 }
 
-// checkCustomOwner: a new pod inherits from the Boat that checkCustomResource made. An owner that
-// cannot be found keeps no pod from being created.
+// checkCustomOwner checks that a new pod inherits the policy of the Boat that checkCustomResource
+// created. A missing owner does not prevent a pod's creation.
 func checkCustomOwner(t *testing.T, p *plane) {
 	t.Helper()
 	objects, err := dynamic.NewForConfig(p.admin)

@@ -25,12 +25,11 @@ import (
 	"github.com/mootkube/moot/node/pki"
 )
 
-// checkRenewal finds that server and client go on after the certificates that they
-// worked with have expired.
+// checkRenewal checks that server and client keep working after their original certificates expire.
 func checkRenewal(t *testing.T, p *plane) {
 	t.Helper()
 	if own := p.shown(t, "apiserver-loopback-client"); time.Until(own.NotAfter) < api.RunsFor {
-		t.Errorf("the server's certificate for its own clients ends on %s, before api.RunsFor", own.NotAfter)
+		t.Errorf("the server's loopback certificate expires on %s, sooner than api.RunsFor", own.NotAfter)
 	}
 	config, err := clientcmd.BuildConfigFromFlags("", p.keys.Volume)
 	check(t, err)
@@ -38,7 +37,7 @@ func checkRenewal(t *testing.T, p *plane) {
 	check(t, err)
 	uses := func(serving, user *x509.Certificate) {
 		t.Helper()
-		await(t, "both to use other certificates", func(ctx context.Context) bool {
+		await(t, "server and client to use the expected certificates", func(ctx context.Context) bool {
 			return p.shown(t, "localhost").Equal(serving) && seenAs(ctx, client) == fingerprint(user)
 		})
 	}
@@ -55,21 +54,21 @@ func checkRenewal(t *testing.T, p *plane) {
 	uses(readCertificate(t, p.keys.APIServer.Cert), renewed)
 	await(t, "the first certificates to expire", func(context.Context) bool { return time.Now().After(ends) })
 	if seenAs(t.Context(), client) != fingerprint(renewed) {
-		t.Error("the client does not go on after its first certificate has expired")
+		t.Error("the client does not use the renewed certificate after the first one expired")
 	}
 }
 
-// shown is the certificate that the server shows to clients that know it by a name.
+// shown returns the certificate that the server presents for a server name.
 func (p *plane) shown(t *testing.T, name string) *x509.Certificate {
 	t.Helper()
-	dialer := tls.Dialer{Config: &tls.Config{ServerName: name, InsecureSkipVerify: true}} //nolint:gosec // to see what it shows
+	dialer := tls.Dialer{Config: &tls.Config{ServerName: name, InsecureSkipVerify: true}} //nolint:gosec // only inspects the certificate
 	conn, err := dialer.DialContext(t.Context(), "tcp", fmt.Sprintf("127.0.0.1:%d", p.port))
 	check(t, err)
 	defer conn.Close() //nolint:errcheck // nothing was written
 	return conn.(*tls.Conn).ConnectionState().PeerCertificates[0]
 }
 
-// shorten replaces the certificate at path by one that is the same but for its end.
+// shorten replaces the certificate at path with a copy that has a different expiry time.
 func (p *plane) shorten(t *testing.T, path string, ends time.Time) *x509.Certificate {
 	t.Helper()
 	authority, err := tls.LoadX509KeyPair(p.keys.CA.Cert, p.keys.CA.Key)
@@ -93,8 +92,8 @@ func readCertificate(t *testing.T, path string) *x509.Certificate {
 	return cert
 }
 
-// seenAs is the fingerprint of the certificate that the server knows a client by, or
-// why it does not.
+// seenAs returns the fingerprint of the certificate that the server authenticated the client with,
+// or the error text.
 func seenAs(ctx context.Context, client kubernetes.Interface) string {
 	review, err := client.AuthenticationV1().SelfSubjectReviews().Create(ctx, &authenticationv1.SelfSubjectReview{}, metav1.CreateOptions{})
 	if err != nil {

@@ -27,10 +27,10 @@ func TestSchemaHashFollowsItsInputs(t *testing.T) {
 		t.Errorf("the same inputs give %s and %s", hash, other)
 	}
 	if indexOf(t, nil, "/a").hash == hash {
-		t.Error("a removed route keeps the hash")
+		t.Error("removing a route did not change the hash")
 	}
 	if indexOf(t, []string{"emulated-version=1.36"}, "/a", "/b").hash == hash {
-		t.Error("a new argument keeps the hash")
+		t.Error("adding an argument did not change the hash")
 	}
 }
 

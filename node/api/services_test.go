@@ -21,7 +21,7 @@ import (
 // that Service is deleted.
 func checkPorts(t *testing.T, nodes []*node) {
 	bitmap := func(n *node) (value []byte) {
-		await(t, "bitmap of ports", func(ctx context.Context) bool {
+		await(t, "the port bitmap", func(ctx context.Context) bool {
 			got, err := n.store.Range(ctx, store.RangeRequest{Key: []byte("/registry/ranges/servicenodeports")})
 			if err == nil && len(got.KVs) == 1 {
 				value = got.KVs[0].Value
@@ -75,8 +75,8 @@ func checkAddress(t *testing.T, p *plane) {
 	})
 }
 
-// checkLoadBalancer has the leader give the node's address to a Service, take it back
-// once another controller has written one, and give it to the next Service.
+// checkLoadBalancer checks that the leader assigns the node's address to a Service, withdraws it
+// once another controller has written an address, and assigns it to the next Service.
 func checkLoadBalancer(t *testing.T, p *plane) {
 	t.Helper()
 	services, nodes := p.client.CoreV1().Services("default"), p.client.CoreV1().Nodes()
@@ -101,7 +101,7 @@ func checkLoadBalancer(t *testing.T, p *plane) {
 func awaitAddress(t *testing.T, p *plane, service, want string) {
 	t.Helper()
 	await(t, "address of "+service, func(ctx context.Context) bool {
-		// No kubelet says that the node is ready.
+		// There is no kubelet to report that the node is ready.
 		_, err := p.client.CoreV1().Nodes().Patch(ctx, "n1", types.StrategicMergePatchType, fmt.Appendf(nil,
 			`{"status":{"addresses":[{"type":"InternalIP","address":"192.0.2.1"}],"conditions":[{"type":"Ready","status":"True","lastHeartbeatTime":%q}]}}`,
 			time.Now().Format(time.RFC3339)), metav1.PatchOptions{}, "status")

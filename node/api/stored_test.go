@@ -65,13 +65,13 @@ func checkStoredJSON(t *testing.T, p *plane) {
 		"apiextensions.k8s.io/v1 CustomResourceDefinition", "apiregistration.k8s.io/v1 APIService", "example.org/v1 Boat",
 	} {
 		if kinds[want] == 0 {
-			t.Errorf("no %s is stored; there are %v", want, kinds)
+			t.Errorf("no %s is stored; stored kinds are %v", want, kinds)
 		}
 	}
 }
 
-// checkProtobufIsRead stores an object as an older version of the program did
-// and changes it through the API: from then on it is JSON.
+// checkProtobufIsRead stores an object as protobuf, as an older version would, and updates it
+// through the API. After that it must be stored as JSON.
 func checkProtobufIsRead(t *testing.T, p *plane) {
 	t.Helper()
 	old := &corev1.ConfigMap{
@@ -93,14 +93,14 @@ func checkProtobufIsRead(t *testing.T, p *plane) {
 	_, err = p.client.CoreV1().ConfigMaps("default").Update(t.Context(), read, metav1.UpdateOptions{})
 	check(t, err)
 	if value := p.stored(t, key)[key]; !json.Valid(value) {
-		t.Errorf("changed, it is stored as %q", value)
+		t.Errorf("stored as %q after an update, want JSON", value)
 	}
 }
 
 // checkSharedUIDs checks that exactly the right stored objects have a shared UID.
 func checkSharedUIDs(t *testing.T, p *plane) {
 	t.Helper()
-	const shared, own = '8', '4' // versions of UUIDs
+	const shared, own = '8', '4' // UUID versions
 	for key, value := range p.stored(t, "/registry/") {
 		var object struct {
 			Kind     string
@@ -110,7 +110,7 @@ func checkSharedUIDs(t *testing.T, p *plane) {
 		want := byte(own)
 		switch object.Kind {
 		case "RangeAllocation":
-			continue // has none
+			continue // has no UID
 		case "Namespace", "ReplicaSet", "ClusterRole", "ClusterRoleBinding", "Role", "RoleBinding", "FlowSchema", "PriorityClass",
 			"PriorityLevelConfiguration", "ServiceCIDR", "IPAddress", "APIService":
 			want = shared
@@ -148,7 +148,7 @@ func checkMadeAgain(t *testing.T, p *plane) {
 		held, err := p.client.NetworkingV1().IPAddresses().Get(t.Context(), address, metav1.GetOptions{})
 		check(t, err)
 		if uid := string(held.UID); seen[uid] || uid[14] != '8' {
-			t.Errorf("the address, made again, has the UID %s", uid)
+			t.Errorf("the recreated address has the UID %s", uid)
 		}
 		seen[string(held.UID)] = true
 		check(t, p.client.CoreV1().Services("default").Delete(t.Context(), "again", metav1.DeleteOptions{}))

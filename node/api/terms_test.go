@@ -45,7 +45,7 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// patience is for machines that have far too much else to do.
+// patience bounds waits. It is long enough for an overloaded machine.
 const patience = 2 * time.Minute
 
 // plane is a store, its etcd API and an API server, all real.
@@ -58,9 +58,9 @@ type plane struct {
 	client kubernetes.Interface
 	seen   atomic.Int64 // requests that passed the filter
 
-	follows atomic.Bool  // this node does not lead
-	asked   atomic.Int64 // how often it was asked whether it leads
-	claims  atomic.Int64 // writes that are the leader's to make, as they arrive
+	follows atomic.Bool  // this node is a follower
+	asked   atomic.Int64 // number of leadership checks
+	claims  atomic.Int64 // leader-only writes that reached the server
 }
 
 func startPlane(t *testing.T) *plane {
@@ -118,7 +118,7 @@ func startPlane(t *testing.T) *plane {
 	return p
 }
 
-// issue makes the keys complete, and renews what expires soon.
+// issue creates missing keys and certificates, and renews certificates that expire soon.
 func (p *plane) issue(t *testing.T) *pki.Bundle {
 	t.Helper()
 	keys, err := pki.Ensure(filepath.Join(p.dir, "pki"), pki.Params{
@@ -132,16 +132,15 @@ func (p *plane) issue(t *testing.T) *pki.Bundle {
 func (p *plane) term(n uint64, exits *sched.Exits) sched.Config {
 	cfg := sched.DefaultConfig()
 	cfg.Term, cfg.StateDir, cfg.Exits = n, p.dir, exits
-	cfg.API = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(p.port)) //nolint:gosec // a port the kernel gave
+	cfg.API = netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(p.port)) //nolint:gosec // the port was assigned by the kernel
 	cfg.Controllers, cfg.Scheduler, cfg.Leader = p.keys.ControllerManager, p.keys.Scheduler, p.keys.Leader
 	cfg.CACert, cfg.CAKey, cfg.ServiceAccountKey = p.keys.CA.Cert, p.keys.CA.Key, p.keys.ServiceAccountKey
 	cfg.APIServers = func() []netip.AddrPort { return []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:6443")} }
 	return cfg
 }
 
-// One process leads again and again: each term turns a Deployment into pods
-// that are bound to a node, some terms end while they are being built, and
-// nothing piles up.
+// One process becomes leader repeatedly. Each term turns a Deployment into pods that are bound to a
+// node, some terms end during startup, and nothing leaks.
 func TestTerms(t *testing.T) {
 	exits := sched.CatchExits()
 	p := startPlane(t)
@@ -177,22 +176,22 @@ func TestTerms(t *testing.T) {
 		case err := <-done:
 			check(t, err)
 		case <-time.After(patience):
-			t.Fatalf("term %d does not end", n)
+			t.Fatalf("term %d did not end", n)
 		}
 		if n == 1 {
 			// The first term makes the API server open caches that it keeps.
 			first = settled(t)
 		}
 	}
-	// Requests that wait to be tried again take seconds to give up. What stays
-	// are upstream's work queues of controllers that were made and never run, two
-	// goroutines each: how many depends on when a term ends that is being built.
+	// Requests that are waiting to retry take seconds to give up. Upstream's work queues remain for
+	// controllers that were created but never run, with two goroutines each. Their number depends
+	// on how far a term's startup got before it ended.
 	bound := first + 60
-	await(t, fmt.Sprintf("goroutines but those of work queues to fall to %d", bound), func(context.Context) bool {
-		runtime.GC() // client transports go with their clients
+	await(t, fmt.Sprintf("the goroutine count, excluding work queues, to fall to %d", bound), func(context.Context) bool {
+		runtime.GC() // client transports are freed with their clients
 		return goroutines(t) <= bound
 	})
-	t.Logf("%d goroutines but those of work queues, %d after the first term; %d with them", goroutines(t), first, runtime.NumGoroutine())
+	t.Logf("%d goroutines excluding work queues (%d after the first term); %d in total", goroutines(t), first, runtime.NumGoroutine())
 	slices, err := p.client.DiscoveryV1().EndpointSlices("default").List(t.Context(), metav1.ListOptions{LabelSelector: "kubernetes.io/service-name=kubernetes"})
 	check(t, err)
 	checkStoredJSON(t, p)
@@ -203,15 +202,14 @@ func TestTerms(t *testing.T) {
 	p.follows.Store(true) // it stops as a follower
 }
 
-// checkNoIdentity finds that an API server that has stopped took its identity Lease
-// with it.
+// checkNoIdentity checks that a stopped API server has deleted its identity Lease.
 func checkNoIdentity(t *testing.T, db *store.Store) {
 	t.Helper()
 	const leases = "/registry/leases/kube-system/apiserver-"
 	got, err := db.Range(context.WithoutCancel(t.Context()), store.RangeRequest{Key: []byte(leases), End: []byte(leases + "~")})
 	check(t, err)
 	for _, kv := range got.KVs {
-		t.Errorf("%s is left of an API server that has stopped", kv.Key)
+		t.Errorf("%s remains after the API server stopped", kv.Key)
 	}
 }
 
@@ -274,13 +272,13 @@ func checkSchemas(t *testing.T, p *plane) {
 	}
 	for _, group := range []string{"api/v1", "apis/apps/v1", "apis/apiextensions.k8s.io/v1", "apis/apiregistration.k8s.io/v1"} {
 		if _, ok := index.Paths[group]; !ok {
-			t.Errorf("no document of %s among %d", group, seen)
+			t.Errorf("no document for %s among %d", group, seen)
 		}
 	}
 	if pb := get(index.Paths["api/v1"].ServerRelativeURL, "application/com.github.proto-openapi.spec.v3@v1.0+protobuf"); len(pb) == 0 {
-		t.Error("no protobuf of api/v1")
+		t.Error("no protobuf document for api/v1")
 	}
-	for range 2 { // built, then remembered
+	for range 2 { // first built, then cached
 		v2, err := p.client.Discovery().OpenAPISchema()
 		check(t, err)
 		names := map[string]bool{}
@@ -288,13 +286,13 @@ func checkSchemas(t *testing.T, p *plane) {
 			names[d.GetName()] = true
 		}
 		if !names["io.k8s.api.apps.v1.Deployment"] || !names["io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService"] {
-			t.Errorf("version 2 lacks definitions: it has %d", len(names))
+			t.Errorf("the OpenAPI v2 document lacks definitions: it has %d", len(names))
 		}
 	}
 }
 
-// checkCustomResource makes a kind, applies an object of it from the server's
-// side, which needs the kind's schema, and looks for its document.
+// checkCustomResource defines a kind, creates an object with server-side apply, which needs the
+// kind's schema, and checks the kind's OpenAPI document.
 func checkCustomResource(t *testing.T, p *plane) {
 	t.Helper()
 	kinds, err := apiextensionsclient.NewForConfig(p.admin)
@@ -317,13 +315,13 @@ func checkCustomResource(t *testing.T, p *plane) {
 // awaitInV2 waits until the OpenAPI version 2 document contains text.
 func awaitInV2(t *testing.T, p *plane, text string) {
 	t.Helper()
-	await(t, text+" in version 2", func(ctx context.Context) bool {
+	await(t, text+" in the OpenAPI v2 document", func(ctx context.Context) bool {
 		data, err := p.client.Discovery().RESTClient().Get().RequestURI("/openapi/v2").SetHeader("Accept", "application/json").DoRaw(ctx)
 		return err == nil && strings.Contains(string(data), text)
 	})
 }
 
-// boatKind is the kind Boat of a group.
+// boatKind returns the definition of the kind Boat in a group.
 func boatKind(group string) *apiextensions.CustomResourceDefinition {
 	schema := apiextensions.JSONSchemaProps{Type: "object", Properties: map[string]apiextensions.JSONSchemaProps{
 		"spec": {Type: "object", Properties: map[string]apiextensions.JSONSchemaProps{"size": {Type: "integer"}}},
@@ -340,7 +338,7 @@ func boatKind(group string) *apiextensions.CustomResourceDefinition {
 	}
 }
 
-// awaitBoat waits until the API server takes a Boat.
+// awaitBoat waits until the API server accepts a Boat.
 func awaitBoat(t *testing.T, p *plane, group string) {
 	t.Helper()
 	objects, err := dynamic.NewForConfig(p.admin)
@@ -380,7 +378,7 @@ func deploy(t *testing.T, p *plane, name string, ended <-chan error) {
 				ObjectMeta: metav1.ObjectMeta{Labels: labels},
 				Spec: corev1.PodSpec{
 					Containers: []corev1.Container{{Name: "c", Image: "none"}},
-					// No kubelet renews this node, and the controllers say so.
+					// No kubelet renews this node's Lease, so the controllers taint it.
 					Tolerations: []corev1.Toleration{{Operator: corev1.TolerationOpExists}},
 				},
 			},
@@ -398,7 +396,7 @@ func deploy(t *testing.T, p *plane, name string, ended <-chan error) {
 	})
 }
 
-// goroutines returns how many there are but those of upstream's work queues.
+// goroutines returns the number of goroutines, excluding upstream's work queues.
 func goroutines(t *testing.T) int {
 	t.Helper()
 	var profile bytes.Buffer
@@ -414,15 +412,14 @@ func goroutines(t *testing.T) int {
 	return n
 }
 
-// What a goroutine profile has before the stack that some share, and in that of a
-// work queue's own.
+// In a goroutine profile, stackHead matches the count before a shared stack, and queueLoop matches
+// the stack of a work queue's goroutine.
 var (
 	stackHead = regexp.MustCompile(`(?m)^(\d+) @ `)
 	queueLoop = regexp.MustCompile(`client-go/util/workqueue\.\(\*\w+\[\.\.\.\]\)\.(waitingLoop|updateUnfinishedWorkLoop)`)
 )
 
-// settled returns the number of goroutines, but those of work queues, once it stops
-// falling.
+// settled returns the number of goroutines, excluding work queues, once it stops falling.
 func settled(t *testing.T) int {
 	t.Helper()
 	last := goroutines(t)
@@ -451,7 +448,7 @@ func await(t *testing.T, what string, done func(context.Context) bool) {
 	}
 }
 
-// run runs a part until the test's end, after what was started later.
+// run runs a component until the test ends. Components stop in reverse order of their start.
 func run(t *testing.T, name string, part func(context.Context) error) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.WithoutCancel(t.Context()))

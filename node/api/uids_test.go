@@ -81,7 +81,7 @@ func (m creator) create(t *testing.T, resource schema.GroupResource, key string,
 		t.Fatal(err)
 	}
 	if in.object != obj {
-		t.Error("the object is not passed on")
+		t.Error("the object did not reach the underlying storage")
 	}
 	return object.GetUID()
 }
@@ -134,18 +134,18 @@ func TestSharedUIDs(t *testing.T) {
 			continue
 		}
 		if !regexp.MustCompile(`^[0-9a-f]{8}-[0-9a-f]{4}-8[0-9a-f]{3}-[89ab][0-9a-f]{3}-[0-9a-f]{12}$`).MatchString(string(uid)) {
-			t.Errorf("%s: %q is no UUID of version 8", name, uid)
+			t.Errorf("%s: %q is not a version 8 UUID", name, uid)
 		}
 		if again := c.by.create(t, resource, key, c.object()); again != uid {
-			t.Errorf("%s: another node gives %s", name, again)
+			t.Errorf("%s: another node assigns %s", name, again)
 		}
 		if other := c.by.create(t, resource, key+"y", c.object()); other == uid {
-			t.Errorf("%s: another name gets the same", name)
+			t.Errorf("%s: a different name gets the same UID", name)
 		}
 		later := c.by
 		later.past = map[string]string{"/registry" + key: "one delete"}
 		if other := later.create(t, resource, key, c.object()); other == uid {
-			t.Errorf("%s: made again, it gets the same", name)
+			t.Errorf("%s: the recreated object gets the same UID", name)
 		}
 	}
 }

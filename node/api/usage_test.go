@@ -14,9 +14,8 @@ import (
 	aggregator "k8s.io/kube-aggregator/pkg/client/clientset_generated/clientset"
 )
 
-// checkUsage finds metrics.k8s.io served without a stored APIService, which Helm would
-// refuse to replace. One that a metrics server brings along has precedence while it is
-// there.
+// checkUsage checks that metrics.k8s.io is served without a stored APIService, which Helm would
+// refuse to replace. A metrics server's APIService takes precedence while it exists.
 func checkUsage(t *testing.T, p *plane) {
 	t.Helper()
 	const group = "metrics.k8s.io"
@@ -31,7 +30,7 @@ func checkUsage(t *testing.T, p *plane) {
 	}
 	for _, accept := range []string{"application/json", "application/vnd.kubernetes.protobuf", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList"} {
 		if !lists(accept) {
-			t.Errorf("the groups as %s lack %s", accept, group)
+			t.Errorf("the API group list for Accept %s lacks %s", accept, group)
 		}
 	}
 	data, err := api.Get().AbsPath("/apis").SetHeader("Accept", "application/json").DoRaw(t.Context())
@@ -47,7 +46,7 @@ func checkUsage(t *testing.T, p *plane) {
 	check(t, err)
 	services, name := client.ApiregistrationV1().APIServices(), "v1beta1."+group
 	if _, err := services.Get(t.Context(), name, metav1.GetOptions{}); !apierrors.IsNotFound(err) {
-		t.Errorf("an APIService is stored, or: %v", err)
+		t.Errorf("get APIService: %v, want not found", err)
 	}
 	_, err = services.Create(t.Context(), &apiregistration.APIService{ObjectMeta: metav1.ObjectMeta{Name: name}, Spec: apiregistration.APIServiceSpec{
 		Group: group, Version: "v1beta1", GroupPriorityMinimum: 100, VersionPriority: 100, InsecureSkipTLSVerify: true,
@@ -56,5 +55,5 @@ func checkUsage(t *testing.T, p *plane) {
 	check(t, err)
 	await(t, "requests to go to the metrics server", func(ctx context.Context) bool { return apierrors.IsServiceUnavailable(list(ctx)) })
 	check(t, services.Delete(t.Context(), name, metav1.DeleteOptions{}))
-	await(t, "requests to come back", func(ctx context.Context) bool { return list(ctx) == nil })
+	await(t, "requests to be served by Moot again", func(ctx context.Context) bool { return list(ctx) == nil })
 }

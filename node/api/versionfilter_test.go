@@ -52,7 +52,7 @@ func TestVersionFilter(t *testing.T) {
 	foreign := revision(8, 0)
 	for _, c := range []struct {
 		method, path, query string
-		want                string // what goes on
+		want                string // the forwarded query
 		waits               bool
 	}{
 		{"GET", "/api/v1/pods", "watch=true&resourceVersion=%d", "resourceVersion=1&watch=true", false},
@@ -83,7 +83,7 @@ func TestVersionFilter(t *testing.T) {
 			want = fmt.Sprintf(want, foreign)
 		}
 		if query != want {
-			t.Errorf("%s %s?%s: %q goes on, want %q", c.method, c.path, c.query, query, want)
+			t.Errorf("%s %s?%s: forwarded %q, want %q", c.method, c.path, c.query, query, want)
 		}
 		if (len(waited) == 1 && waited[0] == foreign) != c.waits {
 			t.Errorf("%s %s?%s: waited for %v", c.method, c.path, c.query, waited)
@@ -92,7 +92,7 @@ func TestVersionFilter(t *testing.T) {
 	// No other node can supply a revision that this node has lost.
 	waited = nil
 	if query, _ := ask(t, g, "GET", fmt.Sprintf("/api/v1/pods?x=1&resourceVersion=%d", revision(7, 31))); query != "x=1" || len(waited) > 0 {
-		t.Errorf("a lost revision: %q goes on, waited for %v", query, waited)
+		t.Errorf("lost revision: forwarded %q, waited for %v", query, waited)
 	}
 }
 

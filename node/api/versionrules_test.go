@@ -19,14 +19,15 @@ func revision(node crdt.NodeNumber, second int) crdt.Revision {
 func TestDecideVersion(t *testing.T) {
 	newest := revision(7, 30)
 	const exact, notOlder = "&resourceVersionMatch=Exact", "&resourceVersionMatch=NotOlderThan"
-	// What is asked for with a foreign version; with any other it is served.
+	// Each case gives the action for a foreign version. Requests with any other version pass
+	// through.
 	for _, c := range []struct {
 		verbs []string
 		query string // R: the version
 		want  action
 	}{
 		{[]string{"get"}, "resourceVersion=R", serveNewest},
-		{[]string{"get"}, "resourceVersion=R&watch=true", serveNewest}, // of one object by name
+		{[]string{"get"}, "resourceVersion=R&watch=true", serveNewest}, // watches one object by name
 		{[]string{"list", "deletecollection"}, "resourceVersion=R", serveNewest},
 		{[]string{"list", "deletecollection"}, "resourceVersion=R" + notOlder, serveNewest},
 		{[]string{"list", "deletecollection"}, "resourceVersion=R&limit=5" + notOlder, serveNewest},
@@ -41,7 +42,7 @@ func TestDecideVersion(t *testing.T) {
 		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=false" + notOlder, expiredWatch},
 		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true" + notOlder, serveNewest},
 		{[]string{"watch"}, "watch=true&resourceVersion=R&sendInitialEvents=true&allowWatchBookmarks=true" + notOlder, serveNewest},
-		// Not valid: upstream says so.
+		// Invalid requests: upstream reports the error.
 		{[]string{"list", "deletecollection"}, "resourceVersion=R&resourceVersionMatch=Newest", passThrough},
 		{[]string{"list"}, "resourceVersion=R&sendInitialEvents=true" + notOlder, passThrough},
 		{[]string{"list"}, "resourceVersion=R&limit=some", passThrough},
@@ -52,7 +53,7 @@ func TestDecideVersion(t *testing.T) {
 		{[]string{"get", "list", "watch", "deletecollection"}, "resourceVersion=-R", passThrough},
 		{[]string{"get", "list", "watch", "deletecollection"}, "resourceVersion=", passThrough},
 		{[]string{"get", "list", "watch", "deletecollection"}, "fieldManager=x", passThrough},
-		// The first of several counts.
+		// If a parameter is repeated, the first value is used.
 		{[]string{"list"}, "resourceVersion=R&resourceVersion=1" + exact, expiredList},
 		{[]string{"list"}, "resourceVersion=0&resourceVersion=R", passThrough},
 	} {
@@ -67,7 +68,7 @@ func TestDecideVersion(t *testing.T) {
 				fmt.Sprint(int64(newest + 1<<16)):        true,
 				"9223372036854775807":                    true,
 				"18446744073709551615":                   true,
-				"118446744073709551615":                  false, // no number
+				"118446744073709551615":                  false, // not a valid number
 				"00" + fmt.Sprint(int64(revision(8, 0))): true,
 			} {
 				query, err := url.ParseQuery(replaceR(c.query, version))

@@ -11,7 +11,7 @@ import (
 	"k8s.io/apiserver/pkg/storage"
 )
 
-// watchSource is a storage whose one watch the test feeds.
+// watchSource is a storage with a single watch, whose events come from the test.
 type watchSource struct {
 	storage.Interface
 	events *watch.RaceFreeFakeWatcher
@@ -49,7 +49,7 @@ func TestUncachedWatchHasBookmarksOnRequest(t *testing.T) {
 func TestUncachedWatchEndsForSlowClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		source, w := watchUncached(t, true)
-		<-time.After(time.Hour) // waiting for events is not being slow
+		<-time.After(time.Hour) // time spent waiting for events does not count as slow
 		source.events.Add(&corev1.Secret{})
 		source.events.Delete(&corev1.Secret{})
 		<-time.After(slowWatchLimit - time.Second)

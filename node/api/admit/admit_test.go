@@ -35,7 +35,8 @@ func named(name, policy string) metav1.ObjectMeta {
 	return meta
 }
 
-// outside is a plugin on a side that is not primary. Namespace "limited" has the policy once.
+// outside returns a plugin on the non-primary side of a partition. Namespace "limited" has the
+// policy "once".
 func outside(t *testing.T) *Plugin {
 	claims := []corev1.PersistentVolumeClaim{{ObjectMeta: metav1.ObjectMeta{Name: "data"}}}
 	client := fake.NewClientset(
@@ -58,7 +59,8 @@ func outside(t *testing.T) *Plugin {
 	return p
 }
 
-// request creates if there is no old object, and deletes if there is no new one.
+// request builds a create request if old is nil, a delete if object is nil, and otherwise an
+// update.
 func request(who string, old, object runtime.Object) admission.Attributes {
 	operation := admission.Update
 	if old == nil {

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// alternatives are values that a field of the name may well get, so that
-// changes are of the kind that validation ties to others.
+// alternatives returns plausible values by field name, so that changes hit fields that validation
+// checks against other fields.
 func alternatives() map[string][]string {
 	return map[string][]string{
 		"livenessProbe":         {`{"exec":{"command":["x"]},"timeoutSeconds":1,"periodSeconds":1,"successThreshold":1,"failureThreshold":1}`, `{"httpGet":{"path":"/","port":81,"scheme":"HTTP"},"timeoutSeconds":2,"periodSeconds":1,"successThreshold":1,"failureThreshold":1}`},
@@ -63,7 +63,7 @@ func alternatives() map[string][]string {
 	}
 }
 
-// change returns the object with something about it changed, and what.
+// change returns the object with one random change, and a description of that change.
 func change(t testing.TB, rng *rand.Rand, value []byte) (out []byte, what string) {
 	t.Helper()
 	d := json.NewDecoder(bytes.NewReader(value))
@@ -86,11 +86,11 @@ type changer struct {
 	alternatives map[string][]string
 }
 
-// object changes something in an object: a member, or one that it might have.
+// object changes or removes an existing field of an object, or adds a new one.
 func (c *changer) object(obj map[string]any, at string, depth int) string {
 	names := slices.Sorted(maps.Keys(obj))
 	if c.rng.IntN(4) == 0 {
-		// A member that might be there. Validation takes out what makes no sense.
+		// Add a field that might belong here. Validation rejects the meaningless ones.
 		all := slices.Sorted(maps.Keys(c.alternatives))
 		name := all[c.rng.IntN(len(all))]
 		if depth > 0 {
@@ -121,8 +121,8 @@ func (c *changer) object(obj map[string]any, at string, depth int) string {
 	return what
 }
 
-// alternative returns one of the values of the name; one with a plus comes on
-// to the list that is there.
+// alternative returns one of the values for a field name. A value with a leading plus is appended
+// to the existing list.
 func (c *changer) alternative(name string, held any) any {
 	all := c.alternatives[name]
 	text := all[c.rng.IntN(len(all))]
@@ -142,7 +142,7 @@ func (c *changer) alternative(name string, held any) any {
 	return append(slices.Clone(list), v)
 }
 
-// value returns a value with something about it changed.
+// value returns v with one random change, and a description of that change.
 func (c *changer) value(v any, at string, depth int) (any, string) {
 	switch v := v.(type) {
 	case map[string]any:

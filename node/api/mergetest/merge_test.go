@@ -71,7 +71,7 @@ func (h *history) put(r *replica, value []byte) {
 	r.held = crdt.Put(r.held, []byte("k"), value, crdt.Dot{Origin: r.origin, Seq: r.seq}, h.now, crdt.DescribeChange(held, value, h.types))
 }
 
-// edit changes the object at one replica in a way the API server would take.
+// edit changes the object at one replica in a way that the API server would accept.
 func (h *history) edit(r *replica) {
 	for range 4 {
 		value, what := change(h.t, h.rng, r.held.Value)
@@ -97,12 +97,12 @@ func (h *history) merge(to, from *replica) {
 	}
 	h.log = append(h.log, fmt.Sprintf("%d takes in what %d has", to.origin, from.origin))
 	if err := validate(h.t, h.rules, r.Value); err != nil {
-		h.t.Fatalf("a merge is not valid: %v\n%s\n%s", err, strings.Join(h.log, "\n"), r.Value)
+		h.t.Fatalf("the merged object is invalid: %v\n%s\n%s", err, strings.Join(h.log, "\n"), r.Value)
 	}
 }
 
-// TestMergesAreValid lets three replicas change an object as the API server
-// allows and join what they have: every outcome is one that it allows as well.
+// TestMergesAreValid makes valid changes to an object at three replicas and merges them. Every
+// merge result must also pass the API server's validation.
 func TestMergesAreValid(t *testing.T) {
 	count, err := strconv.Atoi(os.Getenv("MOOT_HISTORIES"))
 	if err != nil {

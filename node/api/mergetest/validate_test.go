@@ -61,10 +61,10 @@ type updater interface {
 	ValidateUpdate(ctx context.Context, obj, old runtime.Object) field.ErrorList
 }
 
-// rules are what the API server asks of objects of a kind, and of their status.
+// rules holds the API server's validation for a kind and for its status.
 type rules struct {
 	object creator
-	status updater // nil: the kind has none of its own
+	status updater // nil if the kind has no status subresource
 }
 
 func kinds(t testing.TB, objects map[string][]byte) map[string]rules {
@@ -133,8 +133,8 @@ func decode(t testing.TB, value []byte) (runtime.Object, error) {
 	return internal, nil
 }
 
-// validate says what the API server would not take of a stored object, were it
-// written again as it is.
+// validate returns the errors that the API server would report if the stored object were written
+// again unchanged.
 func validate(t testing.TB, r rules, value []byte) error {
 	t.Helper()
 	obj, err := decode(t, value)
@@ -155,7 +155,8 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
-// TestSamplesAreValid is what makes the other tests mean something.
+// TestSamplesAreValid checks the samples themselves, because the other tests assume that they are
+// valid.
 func TestSamplesAreValid(t *testing.T) {
 	objects := samples(t)
 	rules := kinds(t, objects)

@@ -32,8 +32,8 @@ func TestPreferredVersionIsServed(t *testing.T) {
 	}
 }
 
-// kubelets answers as the API does for them: n1 has a pod that is known, one that was
-// looked at once, and one with a container that is not known; n2 fails.
+// kubelets imitates the API server's kubelet proxy. n1 has a pod with complete statistics, a pod
+// that was sampled only once, and a pod with a container without statistics. Requests for n2 fail.
 type kubelets struct{ asked, lost atomic.Int32 }
 
 func (k *kubelets) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -109,21 +109,21 @@ func TestKubeletsAreAsked(t *testing.T) {
 		t.Errorf("pods: %+v", pods)
 	}
 	if pods[0].Timestamp.IsZero() || pods[0].Window.Duration != window {
-		t.Errorf("it was measured at %v over %v", pods[0].Timestamp, pods[0].Window)
+		t.Errorf("got timestamp %v and window %v", pods[0].Timestamp, pods[0].Window)
 	}
 	if asked := k.asked.Load(); asked != 2 || k.lost.Load() != 0 {
-		t.Errorf("%d kubelets were asked, %d of them on a lost node", asked, k.lost.Load())
+		t.Errorf("%d kubelets were queried, %d of them on a lost node", asked, k.lost.Load())
 	}
 }
 
 func TestNoKubeletAnswers(t *testing.T) {
 	s, _, nodes := newSamples(t, noLeader, "n2")
 	if _, err := s.GetNodeMetrics(nodes...); err == nil || !strings.Contains(err.Error(), "n2") {
-		t.Errorf("no kubelet answers, and the error is %v", err)
+		t.Errorf("with no kubelet responding: error %v", err)
 	}
 }
 
-// TestRequestsShareAnAnswer: a hundred at once have each kubelet asked once.
+// TestRequestsShareAnAnswer checks that a hundred concurrent requests query each kubelet only once.
 func TestRequestsShareAnAnswer(t *testing.T) {
 	asked, answer := make(chan struct{}), make(chan struct{})
 	var once sync.Once
@@ -146,11 +146,12 @@ func TestRequestsShareAnAnswer(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n := k.asked.Load(); n != 1 {
-		t.Errorf("the kubelet was asked %d times", n)
+		t.Errorf("the kubelet was queried %d times", n)
 	}
 }
 
-// TestLeaderIsAsked takes over what the leader has, and does without it where it fails.
+// TestLeaderIsAsked checks that a node uses the leader's metrics, and falls back to the kubelets if
+// the leader fails.
 func TestLeaderIsAsked(t *testing.T) {
 	metricsOf := map[string]string{
 		"/apis/metrics.k8s.io/v1beta1/nodes": `{"items":[{"metadata":{"name":"n1"},"usage":{"cpu":"7m","memory":"1Mi"}}]}`,
@@ -171,7 +172,7 @@ func TestLeaderIsAsked(t *testing.T) {
 		t.Errorf("pods: %+v, %v", pods, err)
 	}
 	if k.asked.Load() != 0 {
-		t.Error("kubelets were asked although the leader answers")
+		t.Error("kubelets were queried although the leader responded")
 	}
 	leader.Close()
 	s.last.at = time.Time{}
