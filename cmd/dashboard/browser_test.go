@@ -19,8 +19,7 @@ import (
 // patience bounds the wait for a browser on a busy machine.
 const patience = 3 * time.Minute
 
-// harness opens a page in a frame as wide as a phone, waits for what the test looks for,
-// and sends what it finds.
+// harness opens a page in a phone-width frame, runs the test's script, and posts the results.
 const harness = `<!DOCTYPE html><iframe src="%s" style="width:360px;height:800px;border:0"></iframe><script>
 const frame = document.querySelector("iframe");
 const until = async (what, ready) => {
@@ -57,8 +56,8 @@ type found struct {
 	Injected bool     `json:"injected"`
 }
 
-// browse shows what handler serves at /page/ to a headless browser, runs script there, and
-// returns what was found.
+// browse opens the handler's /page/ in a headless browser, runs script there, and returns the
+// results.
 func browse(t *testing.T, page http.Handler, script string) found {
 	t.Helper()
 	browser := findBrowser(t)
@@ -82,26 +81,26 @@ func browse(t *testing.T, page http.Handler, script string) found {
 		"--disable-component-update", "--disable-sync", "--user-data-dir=" + t.TempDir(), "--remote-debugging-port=0",
 	}
 	if os.Geteuid() == 0 {
-		args = append(args, "--no-sandbox") // it does not start as root otherwise
+		args = append(args, "--no-sandbox") // required when running as root
 	}
 	cmd := exec.CommandContext(ctx, browser, append(args, server.URL+"/harness")...)
-	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // it ends its children
+	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) } // lets it stop its child processes
 	cmd.WaitDelay = 20 * time.Second
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	defer func() {
 		cancel()
-		_ = cmd.Wait() // it was ended
+		_ = cmd.Wait() // it was interrupted
 	}()
 	select {
 	case f := <-results:
 		if f.Error != "" {
-			t.Fatalf("%s; the page says:\n%s", f.Error, f.Text)
+			t.Fatalf("%s; page text:\n%s", f.Error, f.Text)
 		}
 		return f
 	case <-ctx.Done():
-		t.Fatalf("%s shows nothing within %s", browser, patience)
+		t.Fatalf("%s reported nothing within %s", browser, patience)
 		return found{}
 	}
 }
@@ -113,7 +112,7 @@ func findBrowser(t *testing.T) string {
 			return file
 		}
 	}
-	t.Skip("no chromium or google-chrome is installed: the page is not tried")
+	t.Skip("needs chromium or google-chrome")
 	return ""
 }
 
@@ -126,7 +125,7 @@ func saved(t *testing.T, r Record) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/" {
-			t.Errorf("the page asks for %s", r.URL)
+			t.Errorf("unexpected request for %s", r.URL)
 		}
 		_, _ = w.Write(text)
 	})
@@ -135,10 +134,10 @@ func saved(t *testing.T, r Record) http.Handler {
 func (f *found) check(t *testing.T, loads ...string) {
 	t.Helper()
 	if f.Injected {
-		t.Error("a script ran that came with the record")
+		t.Error("a script injected through the record ran")
 	}
 	if f.Width != 360 || f.Widest > f.Width {
-		t.Errorf("a page of %d pixels reaches to %d", f.Width, f.Widest)
+		t.Errorf("the page is %d pixels wide and its content extends to %d", f.Width, f.Widest)
 	}
 	for _, name := range f.Loaded {
 		if file, _, _ := strings.Cut(path.Base(name), "?"); !slices.Contains(loads, file) {
@@ -180,7 +179,7 @@ func TestEverythingIsShown(t *testing.T) {
 	}
 }
 
-// Whatever a cluster's objects are called, the page shows it and does nothing else.
+// The page displays any object name as plain text and never interprets it.
 func TestHostileNames(t *testing.T) {
 	names := []string{
 		`<img src=x onerror="parent.injected=1">`, `</script><script>parent.injected=1</script>`, `<!--<script>`,
@@ -208,11 +207,11 @@ func TestHostileNames(t *testing.T) {
 	f.check(t)
 	for _, name := range names {
 		if n := strings.Count(f.Text, name); n < 18 {
-			t.Errorf("%q is on the page %d times", name, n)
+			t.Errorf("%q appears on the page %d times", name, n)
 		}
 	}
 	if slices.Contains(f.Tags, "img") {
-		t.Error("a name became an element")
+		t.Error("a name was parsed as an HTML element")
 	}
 }
 
@@ -236,7 +235,7 @@ func TestLargeRecord(t *testing.T) {
 	}
 }
 
-// A live page shows what comes, says that nothing comes, and goes on.
+// A live page shows updates, displays a notice when they stop, and then resumes.
 func TestLivePage(t *testing.T) {
 	whole := sample(5, 240, 12)
 	p := New(Record{Title: "live", Began: whole.Began})
@@ -269,7 +268,7 @@ func TestLivePage(t *testing.T) {
 	f.has(t, "all 5 nodes are on")
 }
 
-// framed lets the harness show a page that no other page may show.
+// framed removes the frame-ancestors restriction, so that the harness can embed the page.
 type framed struct{ http.ResponseWriter }
 
 func (f framed) WriteHeader(code int) {

@@ -37,7 +37,7 @@ func TestHosts(t *testing.T) {
 				t.Errorf("host %q, %s: status %d, want %d", host, path, w.Code, want)
 			}
 			if origin := w.Header().Get("Access-Control-Allow-Origin"); origin != "" {
-				t.Errorf("host %q, %s: other pages may read it: %q", host, path, origin)
+				t.Errorf("host %q, %s: cross-origin reads are allowed: %q", host, path, origin)
 			}
 		}
 	}
@@ -56,7 +56,7 @@ func TestOnlyReads(t *testing.T) {
 	}
 }
 
-// browser keeps what a page keeps, by the rules of page/record.js.
+// browser imitates the state that a page keeps, following page/record.js.
 type browser struct {
 	sent
 	nodes [][]Node
@@ -107,7 +107,7 @@ func apply(nodes []Node, m sentMoment) (now []Node) {
 	return now
 }
 
-// A browser that asks now and then holds the same as one that asks for everything.
+// A browser that polls for changes ends up with the same data as one that fetches everything.
 func TestChangesAddUp(t *testing.T) {
 	whole := sample(5, 240, 12)
 	whole.Moments[100].Nodes = whole.Moments[100].Nodes[:3] // members leave for a moment
@@ -140,13 +140,13 @@ func TestChangesAddUp(t *testing.T) {
 	}
 }
 
-// A program that was started again on the same port has another history.
+// A process that is restarted on the same port has a different history.
 func TestOtherHistory(t *testing.T) {
 	b := &browser{}
 	b.poll(t, New(sample(5, 100, 3)))
 	b.poll(t, New(sample(3, 120, 3)))
 	if len(b.nodes) != 120 || len(b.nodes[0]) != 3 {
-		t.Errorf("%d moments, the first of %d nodes; want 120 of 3", len(b.nodes), len(b.nodes[0]))
+		t.Errorf("%d moments, the first with %d nodes; want 120 with 3", len(b.nodes), len(b.nodes[0]))
 	}
 }
 
@@ -190,7 +190,7 @@ func TestBounds(t *testing.T) {
 			off++
 		}
 		if !reflect.DeepEqual(m.Nodes, b.nodes[i]) {
-			t.Fatalf("a browser has another moment %d", i)
+			t.Fatalf("the browser's copy of moment %d differs", i)
 		}
 	}
 	if off != 1 || sum.Served != served || sum.Failed != 3*maxStates/20 {
@@ -239,7 +239,7 @@ func TestWriteFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Contains(string(text), "alert(1)</script>") {
-		t.Error("a title ends the script element that holds the record")
+		t.Error("a title closes the script element that contains the record")
 	}
 	if strings.Count(string(text), ":root {") != 3 {
 		t.Error("a title was treated as markup")
@@ -251,7 +251,7 @@ func TestWriteFile(t *testing.T) {
 	}
 	r.Moments[3].At = 0 / (r.Moments[0].At - r.Moments[0].At) // not a number
 	if err := WriteFile(path, r); err == nil {
-		t.Error("a time that is no number was written")
+		t.Error("a NaN time was written")
 	}
 	if after, err := os.ReadFile(path); err != nil || string(after) != string(text) {
 		t.Errorf("the earlier file is gone or changed: %v", err)

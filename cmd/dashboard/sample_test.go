@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// sample is a record of a cluster that goes through faults: each event takes a node away,
-// splits the cluster, or undoes that, one after the other at equal distances.
+// sample returns the record of a cluster with faults at regular intervals. Each event stops a node,
+// partitions the cluster, or reverts such a fault.
 func sample(nodes, seconds, events int) Record {
 	r := Record{Title: fmt.Sprintf("Chaos on %d nodes", nodes), Began: time.Date(2026, 3, 1, 9, 30, 0, 0, time.UTC), Ended: true}
 	steps := []struct {

@@ -13,7 +13,7 @@ func TestPrintConflicts(t *testing.T) {
 	for name, c := range map[string]struct {
 		list []node.Conflict
 		all  bool
-		want []string // what each line begins with
+		want []string // the prefix of each line
 	}{
 		"none":          {nil, false, []string{"no conflicts"}},
 		"only observed": {[]node.Conflict{status, status}, false, []string{"no conflicts", "and 2 that controllers"}},

@@ -36,13 +36,13 @@ func TestDashboardKey(t *testing.T) {
 		}
 	}
 	if got := ask("example.org", "/KEY/record").Code; got != http.StatusForbidden {
-		t.Errorf("by the name of another host: status %d", got)
+		t.Errorf("request with a foreign Host header: status %d", got)
 	}
 	if w := ask("localhost", "/ONCE"); w.Code != http.StatusSeeOther || w.Header().Get("Location") != "/KEY/" {
-		t.Errorf("the browser that was opened gets status %d to %q", w.Code, w.Header().Get("Location"))
+		t.Errorf("first use of the one-time link: status %d, location %q", w.Code, w.Header().Get("Location"))
 	}
 	if got := ask("localhost", "/ONCE").Code; got != http.StatusNotFound {
-		t.Errorf("whoever comes after it gets status %d", got)
+		t.Errorf("second use of the one-time link: status %d", got)
 	}
 }
 
@@ -136,11 +136,11 @@ func TestDashboardFailsOver(t *testing.T) {
 	}
 	chooser.Learn([]netip.AddrPort{secondAddr, firstAddr})
 	first.Close()
-	err = get() // the first server may be found gone by this request
+	err = get() // this request may be the one that detects the failure
 	if err != nil {
 		err = get()
 	}
 	if err != nil || asked != "second" {
-		t.Errorf("after the first has gone, asked %s: %v", asked, err)
+		t.Errorf("after the first server stopped, asked %s: %v", asked, err)
 	}
 }

@@ -91,9 +91,9 @@ func TestReadToken(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer null.Close() //nolint:errcheck // likewise
+	defer null.Close() //nolint:errcheck // it was only read
 	if _, err := readToken("-", null); err == nil || !strings.Contains(err.Error(), "nothing is piped") {
-		t.Errorf("nothing: %v", err)
+		t.Errorf("no piped input: %v", err)
 	}
 }
 

@@ -36,7 +36,7 @@ func TestHelpStartsNothing(t *testing.T) {
 		"up --token -h", "up --port x -h", "up --help --", "token create --ttl soon --help", "token ls --help",
 	}
 	for _, c := range newRoot().Commands() {
-		if !c.DisableFlagParsing { // kubectl has help of its own
+		if !c.DisableFlagParsing { // kubectl has its own help
 			lines = append(lines, c.Name()+" --no-such-flag -h a b c", c.Name()+" --data-dir --help")
 		}
 	}
@@ -51,12 +51,12 @@ func TestHelpStartsNothing(t *testing.T) {
 		}
 		name := args[slices.IndexFunc(args, func(a string) bool { return !strings.HasPrefix(a, "-") })]
 		if !strings.Contains(out.String(), "Usage:\n  moot "+name) {
-			t.Errorf("%s: no help but %q", line, out.String())
+			t.Errorf("%s: got %q, want help", line, out.String())
 		}
 	}
 	for _, line := range []string{"up", "status -o json", "kubectl get --help", "restore -- --help", "__complete up --help x"} {
 		if args := strings.Fields(line); !slices.Equal(helpArgs(newRoot(), args), args) {
-			t.Errorf("%s: changed", line)
+			t.Errorf("%s: helpArgs changed the arguments", line)
 		}
 	}
 }

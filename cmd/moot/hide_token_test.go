@@ -28,10 +28,10 @@ func TestHideToken(t *testing.T) {
 	}
 	last := os.Args[len(os.Args)-1]
 	if kept := hideToken(os.Args, strings.TrimPrefix(last, "--token=")); kept != secret {
-		t.Errorf("kept %q", kept)
+		t.Errorf("hideToken returned %q, want the secret", kept)
 	}
 	shown, err := os.ReadFile("/proc/self/cmdline")
 	if err != nil || !bytes.HasSuffix(shown, []byte("xxxxxx\x00")) || !bytes.Contains(shown, []byte("--data-dir=/srv/"+secret)) {
-		t.Errorf("the process list has %q, %v", shown, err)
+		t.Errorf("the process list shows %q, %v", shown, err)
 	}
 }

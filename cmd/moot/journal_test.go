@@ -20,7 +20,7 @@ func TestInJournal(t *testing.T) {
 	}
 	for stream, want := range map[string]bool{
 		fmt.Sprintf("%d:%d", stat.Dev, stat.Ino):   true,
-		fmt.Sprintf("%d:%d", stat.Dev, stat.Ino+1): false, // inherited of a service that started this one
+		fmt.Sprintf("%d:%d", stat.Dev, stat.Ino+1): false, // inherited from a parent service
 		"": false,
 	} {
 		if got := inJournal(output, stream); got != want {

@@ -44,7 +44,7 @@ func TestKubectlFailover(t *testing.T) {
 			flags := genericclioptions.NewConfigFlags(true)
 			*flags.KubeConfig, *flags.APIServer = tt.flag, tt.server
 			if got := chooserFor(flags) != nil; got != tt.want {
-				t.Errorf("may choose: %v, want %v", got, tt.want)
+				t.Errorf("failover enabled: %v, want %v", got, tt.want)
 			}
 			noProxy := "intranet.example"
 			if tt.want {

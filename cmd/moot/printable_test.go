@@ -14,7 +14,7 @@ func TestPrintable(t *testing.T) {
 		"n1 (größer) → \\x1b":   "n1 (größer) → \\x1b",
 		"\x1b[2Jgone":           `\x1b[2Jgone`,
 		"a\tb\nREADY":           `a\tb\nREADY`,
-		"\u009b31m":             `\u009b31m`, // the other way to begin a control sequence
+		"\u009b31m":             `\u009b31m`, // the single-character control sequence introducer
 		"\u202egnp.exe\u2066":   `\u202egnp.exe\u2066`,
 		"hidden\u200b \ufeffme": `hidden\u200b \ufeffme`,
 		"cut \xe2\x80":          "cut \ufffd\ufffd",
@@ -38,7 +38,7 @@ func TestPrintable(t *testing.T) {
 		want string
 	}{
 		{errors.Join(errors.New("a\r"), errors.New("b")), "a\\r\nb"},
-		{errors.New("unknown command\n\nDid you mean this?\n\tsta\ttus\n"), "unknown command\n\nDid you mean this?\n\tsta\\ttus\n"}, // as cobra says it
+		{errors.New("unknown command\n\nDid you mean this?\n\tsta\ttus\n"), "unknown command\n\nDid you mean this?\n\tsta\\ttus\n"}, // cobra's format
 	} {
 		if got := errorText(tt.err); got != tt.want {
 			t.Errorf("%q, want %q", got, tt.want)

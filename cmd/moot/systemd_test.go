@@ -32,7 +32,7 @@ func TestUnitFileNamesExitStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !strings.Contains(string(unit), fmt.Sprintf("\nRestartPreventExitStatus=%d\n", exitNotMember)) {
-		t.Errorf("systemd starts a daemon again that ends with %d", exitNotMember)
+		t.Errorf("systemd restarts a daemon that exits with status %d", exitNotMember)
 	}
 }
 
@@ -42,14 +42,14 @@ func TestStaysStoppedWithOlderUnitFile(t *testing.T) {
 	dir := t.TempDir()
 	asked := filepath.Join(dir, "asked")
 	script := "#!/bin/sh\necho \"$@\" >" + asked + "\n"
-	if err := os.WriteFile(filepath.Join(dir, "systemctl"), []byte(script), 0o700); err != nil { //nolint:gosec // it is run
+	if err := os.WriteFile(filepath.Join(dir, "systemctl"), []byte(script), 0o700); err != nil { //nolint:gosec // the script must be executable
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	if err := stayStopped(t.Context(), node.ErrLeft, "moot.service"); !errors.Is(err, exitError(exitNotMember)) {
-		t.Errorf("ended with %v", err)
+		t.Errorf("exited with %v", err)
 	}
 	if got, err := os.ReadFile(asked); err != nil || string(got) != "stop --no-block moot.service\n" {
-		t.Errorf("systemd was asked %q, %v", got, err)
+		t.Errorf("systemctl was called with %q, %v", got, err)
 	}
 }

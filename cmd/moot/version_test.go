@@ -22,9 +22,9 @@ func TestKubernetesVersion(t *testing.T) {
 			continue
 		}
 		if got := m.String(); want == "" || !strings.Contains(got, want) {
-			t.Errorf("Kubernetes' version is %q in %s", want, got)
+			t.Errorf("Kubernetes version %q is missing from %s", want, got)
 		}
 		return
 	}
-	t.Error("no metric has Kubernetes' version")
+	t.Error("no metric reports the Kubernetes version")
 }

@@ -55,7 +55,7 @@ func waitStatus(t *testing.T, testbed, dir, text string) {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			t.Fatalf("status does not say %q: %s", text, out)
+			t.Fatalf("status does not contain %q: %s", text, out)
 		}
 	}
 }
@@ -148,6 +148,6 @@ func TestExec(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := up.Wait(); err == nil {
-		t.Error("up of a daemon that is never ready ends well")
+		t.Error("up succeeded although the daemon never became ready")
 	}
 }

@@ -21,7 +21,7 @@ import (
 	"github.com/mootkube/moot/cmd/dashboard"
 )
 
-// fakeAPI answers as an API server does.
+// fakeAPI imitates an API server.
 type fakeAPI struct {
 	mu    sync.Mutex
 	paths map[string]answer
@@ -55,7 +55,8 @@ func forbid(what string) (code int, body string) {
 		`User "jane" cannot `+what)
 }
 
-// podTable is what an API server answers who wants a table: name, node, ready, status, owner.
+// podTable returns the response to a table request. Each row has name, node, ready, status and
+// owner.
 func podTable(rows ...[5]string) string {
 	t := map[string]any{"kind": "Table", "apiVersion": "meta.k8s.io/v1", "columnDefinitions": []map[string]string{
 		{"name": "Name"}, {"name": "Ready"}, {"name": "Status"}, {"name": "Restarts"}, {"name": "Age"}, {"name": "IP"}, {"name": "Node"},
@@ -129,7 +130,7 @@ func TestPoll(t *testing.T) {
 	}
 	o := r.Objects
 	if len(o.Pods) != 6 || o.Pods[0].Name != "web-2" || o.Pods[1].Name != "new" || o.Pods[1].Node != "none" {
-		t.Errorf("pods are %+v: those that do not run should come first", o.Pods)
+		t.Errorf("pods are %+v, want non-running pods first", o.Pods)
 	}
 	if want := (dashboard.Service{Namespace: "default", Name: "web", Type: "ClusterIP", Address: "10.43.0.7", Ports: "80/TCP", Endpoints: 2}); o.Services[0] != want {
 		t.Errorf("service is %+v, want %+v", o.Services[0], want)
@@ -142,7 +143,8 @@ func TestPoll(t *testing.T) {
 	}
 }
 
-// A user without all rights, and a member without Moot's own paths, show what they can.
+// The page shows what is available if the user lacks some permissions or the member lacks Moot's
+// own paths.
 func TestPartialAccess(t *testing.T) {
 	api := newAPI()
 	delete(api.paths, statusPath)
@@ -166,7 +168,7 @@ func TestPartialAccess(t *testing.T) {
 	omitted := strings.Join(r.Objects.Omitted, "\n")
 	for _, part := range []string{`cannot list resource "pods"`, `cannot get path "/moot/conflicts"`, "Leader and replication: the server that answers does not tell it"} {
 		if !strings.Contains(omitted, part) {
-			t.Errorf("the page does not say %q but %s", part, omitted)
+			t.Errorf("the page does not mention %q: %s", part, omitted)
 		}
 	}
 	if len(r.Objects.Services) != 1 || r.Objects.Pods != nil || r.Objects.Conflicts != nil || len(r.Objects.Members) != 2 {
@@ -174,7 +176,7 @@ func TestPartialAccess(t *testing.T) {
 	}
 }
 
-// A user of one namespace sees what is in it.
+// A user who is limited to one namespace sees its contents.
 func TestOneNamespace(t *testing.T) {
 	api := newAPI()
 	pods := api.paths["/api/v1/pods"].body
@@ -183,7 +185,7 @@ func TestOneNamespace(t *testing.T) {
 		api.set(path, code, body)
 	}
 	if _, err := begin(t, api); err == nil || !strings.Contains(err.Error(), "an administrator can grant it") {
-		t.Errorf("without any right: %v", err)
+		t.Errorf("without any permissions: %v", err)
 	}
 	api.set("/api/v1/namespaces/dev/pods", 200, pods)
 	r, err := begin(t, api)
@@ -194,7 +196,7 @@ func TestOneNamespace(t *testing.T) {
 		t.Errorf("want pods only, got %+v", o)
 	}
 	if omitted := strings.Join(r.Objects.Omitted, "\n"); !strings.Contains(omitted, "Pods: only those of one namespace are shown, dev: ") {
-		t.Errorf("the page does not say that pods are missing but %s", omitted)
+		t.Errorf("the page does not report that pods are missing: %s", omitted)
 	}
 }
 
@@ -209,14 +211,14 @@ func TestMembersAreLearned(t *testing.T) {
 	}
 	want := []netip.AddrPort{netip.MustParseAddrPort("192.0.2.2:6443"), netip.MustParseAddrPort("192.0.2.1:6443")}
 	if !slices.Equal(got, want) {
-		t.Errorf("servers are %v, want those of members that have not left, %v", got, want)
+		t.Errorf("servers are %v, want the addresses of current members, %v", got, want)
 	}
 	before := w.reader
 	if err := w.Switch(t.Context(), &rest.Config{Host: server.URL + "/absent"}); err == nil || w.reader != before {
-		t.Errorf("it continues with an unusable configuration: %v", err)
+		t.Errorf("switched to an unusable configuration: %v", err)
 	}
 	if err := w.Switch(t.Context(), &rest.Config{Host: server.URL}); err != nil || w.reader == before {
-		t.Errorf("it does not take another configuration: %v", err)
+		t.Errorf("did not switch to a valid configuration: %v", err)
 	}
 }
 
@@ -248,11 +250,11 @@ func TestNothingToShow(t *testing.T) {
 	}
 }
 
-// transport hands requests to an API without a network, so that time can be simulated.
+// transport passes requests to a handler without a network, so that time can be simulated.
 type transport struct {
 	api    http.Handler
 	down   atomic.Bool
-	silent atomic.Bool // until new connections are made
+	silent atomic.Bool // requests hang until the client reconnects
 }
 
 func (tr *transport) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -270,8 +272,8 @@ func (tr *transport) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func (tr *transport) CloseIdleConnections() { tr.silent.Store(false) }
 
-// The page tells what happened: a node dies, its pods run elsewhere, another leads, the API
-// is silent for a while, the node returns.
+// The page records these events: a node dies, its pods move, the leader changes, the API is
+// unresponsive for a while, and the node returns.
 func TestHistory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		api := newAPI()
@@ -309,7 +311,7 @@ func TestHistory(t *testing.T) {
 		tr.down.Store(true)
 		pass(5 * time.Second)
 		if problem := page.Record().Problem; !strings.Contains(problem, "connection refused") {
-			t.Errorf("the page does not say that the API is silent but %q", problem)
+			t.Errorf("the page does not report the unresponsive API: %q", problem)
 		}
 		tr.down.Store(false)
 		state("alive", "n2", web2)
@@ -329,12 +331,13 @@ func TestHistory(t *testing.T) {
 			t.Errorf("events are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 		}
 		if r.Problem != "" || r.Moments[9].Nodes[0].State != dashboard.Unknown || len(r.Moments) != 14 {
-			t.Errorf("problem %q, %d moments, the tenth %+v", r.Problem, len(r.Moments), r.Moments[9])
+			t.Errorf("problem %q, %d moments, tenth moment %+v", r.Problem, len(r.Moments), r.Moments[9])
 		}
 	})
 }
 
-// A member that falls silent costs a few seconds, not the connection to the cluster.
+// An unresponsive member causes a delay of a few seconds, but the connection to the cluster
+// survives.
 func TestSilentMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tr := &transport{api: newAPI()}
@@ -349,12 +352,12 @@ func TestSilentMember(t *testing.T) {
 	})
 }
 
-// Only what a member lacked a second ago counts as lacking.
+// Only changes that are at least a second old count as lag.
 func TestRecentChangesAreNotLag(t *testing.T) {
 	s := status{Vector: map[string]uint64{"a": 20, "b": 7, "c": 3}, Members: []member{{Ahead: 5}, {Ahead: 9}, {Ahead: 100}}}
 	s.discount(map[string]uint64{"a": 14, "b": 7, "d": 9})
 	if got := []uint64{s.Members[0].Ahead, s.Members[1].Ahead, s.Members[2].Ahead}; !slices.Equal(got, []uint64{0, 0, 91}) {
-		t.Errorf("members lack %d, want 0, 0 and 91", got)
+		t.Errorf("members lag by %d, want 0, 0 and 91", got)
 	}
 }
 

@@ -32,7 +32,7 @@ func TestBandwidth(t *testing.T) {
 		took := l.transfer(test.from, test.to, test.addr, size)
 		t.Logf("%s to %s: %.1f Mbit/s", test.from, test.to, size*8/1e6/took.Seconds())
 		if took < test.least || took > 10*test.least {
-			t.Errorf("a megabyte from %s to %s took %v, want some more than %v", test.from, test.to, took, test.least)
+			t.Errorf("a megabyte from %s to %s took %v, want slightly more than %v", test.from, test.to, took, test.least)
 		}
 	}
 	if _, err := l.call("DEL", pod, config); err != nil {

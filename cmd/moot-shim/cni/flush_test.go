@@ -15,7 +15,7 @@ func TestLoopbackProtectedAfterFlush(t *testing.T) {
 	l.sh("ip netns exec %s nft flush ruleset", l.node)
 	routed := l.sh("ip netns exec %s sh -c 'cat /proc/sys/net/ipv4/conf/veth*/route_localnet'", l.node)
 	if !strings.Contains(routed, "1") {
-		t.Fatalf("loopback addresses are not routed, so this shows nothing: %q", routed)
+		t.Fatalf("loopback addresses are not routed, so the test would prove nothing: %q", routed)
 	}
 	l.wantLoopbackProtected(pod)
 	if _, err := l.call("DEL", pod, config); err != nil {

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestHostPorts tries every way to a host port: protocols, families, one address
-// or all, from outside, from the node, from another pod and from the pod itself.
+// TestHostPorts tests every way to reach a host port: each protocol and address family, one address
+// or all, and from outside, the node, another pod and the pod itself.
 func TestHostPorts(t *testing.T) {
 	l := newLab(t)
 	l.sh("ip -n %s addr add 192.0.2.9/24 dev wire", l.node)

@@ -26,7 +26,7 @@ func (l *lab) addKilled(id, config string, after time.Duration) bool {
 	cmd.Stdin = strings.NewReader(config)
 	cmd.Env = append(os.Environ(), "CNI_COMMAND=ADD", "CNI_PATH=/nowhere",
 		"CNI_CONTAINERID="+id, "CNI_NETNS=/run/netns/"+id, "CNI_IFNAME=eth0")
-	if err := cmd.Start(); err != nil { // ip netns exec becomes the plugin: one process
+	if err := cmd.Start(); err != nil { // ip netns exec replaces itself with the plugin
 		l.t.Fatal(err)
 	}
 	kill := time.AfterFunc(after, func() { _ = cmd.Process.Kill() })
@@ -70,7 +70,7 @@ func TestKilled(t *testing.T) {
 			}
 		}
 	}
-	t.Logf("%d of %d were killed before the end, %d times with addresses allocated", killed, tries, partly)
+	t.Logf("%d of %d were killed before finishing, %d of them with addresses allocated", killed, tries, partly)
 	if killed == 0 || partly == 0 {
 		t.Error("the plugin was never killed midway")
 	}
@@ -79,7 +79,7 @@ func TestKilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	late := l.node + "-late"
-	l.add(late, config) // frees that one
+	l.add(late, config) // frees that address
 	valid := l.with("cni.dev/valid-attachments", []map[string]string{
 		{"containerID": warm, "ifname": "eth0"}, {"containerID": late, "ifname": "eth0"},
 	})
@@ -89,10 +89,10 @@ func TestKilled(t *testing.T) {
 		}
 	}
 	if reserved := l.reserved(); len(reserved) != 4 {
-		t.Errorf("allocated after collection: %q, want two addresses of %s and of %s", reserved, warm, late)
+		t.Errorf("allocated after GC: %q, want two addresses each for %s and %s", reserved, warm, late)
 	}
 	if links := l.sh("ip -n %s -o link show type veth", l.node); strings.Count(links, "\n") != 3 {
-		t.Errorf("interfaces after collection, want the wire, %s and %s:\n%s", host.InterfaceName(warm, "eth0"), host.InterfaceName(late, "eth0"), links)
+		t.Errorf("interfaces after GC, want \"wire\", %s and %s:\n%s", host.InterfaceName(warm, "eth0"), host.InterfaceName(late, "eth0"), links)
 	}
 	for _, id := range []string{warm, late} {
 		if _, err := l.call("DEL", id, config); err != nil {
@@ -125,17 +125,17 @@ func TestCheckFindsDamage(t *testing.T) {
 			}
 			checked := with(t, config, "prevResult", json.RawMessage(out))
 			if _, err := l.call("CHECK", pod, checked); err != nil {
-				t.Errorf("before: %v", err)
+				t.Errorf("CHECK before the damage: %v", err)
 			}
 			l.sh("%s", strings.NewReplacer("POD", pod, "NODE", l.node, "VETH", host.InterfaceName(pod, "eth0")).Replace(damage))
 			if _, err := l.call("CHECK", pod, checked); err == nil {
-				t.Error("not noticed")
+				t.Error("CHECK did not detect the damage")
 			}
 			if _, err := l.call("DEL", pod, config); err != nil {
 				t.Error(err)
 			}
 			l.sh("ip netns del %s", pod)
-			l.sh("rm -f %s/moot/last_reserved_ip.*", l.dataDir()) // the same address again
+			l.sh("rm -f %s/moot/last_reserved_ip.*", l.dataDir()) // reuse the same address
 		})
 	}
 }

@@ -66,7 +66,7 @@ func tool(what string) int {
 	return 0
 }
 
-// serveUDP tells each sender its address.
+// serveUDP replies to each sender with the sender's address.
 func serveUDP(addr string) int {
 	conn, err := net.ListenPacket("udp", addr)
 	if err != nil {
@@ -121,7 +121,7 @@ const (
 func newLab(t *testing.T) *lab {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes network namespaces")
+		t.Skip("needs root to create network namespaces")
 	}
 	for _, name := range []string{"ip", "nft"} {
 		if _, err := exec.LookPath(name); err != nil {
@@ -168,7 +168,7 @@ func (l *lab) sh(format string, args ...any) string {
 	return string(out)
 }
 
-// in prepares this binary to run as a tool in a namespace.
+// in returns a command that runs this binary as a tool in a namespace.
 func (l *lab) in(ns, what string) *exec.Cmd {
 	cmd := exec.Command("ip", "netns", "exec", ns, "/proc/self/exe")
 	self, err := os.Executable()
@@ -180,7 +180,7 @@ func (l *lab) in(ns, what string) *exec.Cmd {
 	return cmd
 }
 
-// serve answers on a port of a namespace until the test ends.
+// serve listens on a port in a namespace until the test ends.
 func (l *lab) serve(ns, addr string) { l.t.Helper(); l.start(ns, "serve "+addr) }
 
 func (l *lab) start(ns, what string) {
@@ -202,10 +202,10 @@ func (l *lab) start(ns, what string) {
 	}
 }
 
-// get asks from a namespace and returns the address the server saw.
+// get sends a request from a namespace and returns the client address that the server saw.
 func (l *lab) get(ns, url string) string { l.t.Helper(); return l.do(ns, "get "+url) }
 
-// ask is get by UDP.
+// ask is like get, but uses UDP.
 func (l *lab) ask(ns, addr string) string { l.t.Helper(); return l.do(ns, "ask-udp "+addr) }
 
 func (l *lab) do(ns, what string) string {
@@ -236,7 +236,7 @@ func (l *lab) call(command, id, config string) ([]byte, error) {
 	return out, nil
 }
 
-// with returns the configuration with more keys, as a runtime adds them.
+// with returns the configuration with an extra key, as a runtime would add it.
 func (l *lab) with(key string, value any) string {
 	l.t.Helper()
 	return with(l.t, l.config, key, value)
@@ -260,7 +260,7 @@ func (l *lab) withPorts(ports ...PortMapping) string {
 	return l.with("runtimeConfig", map[string]any{"portMappings": ports})
 }
 
-// add makes a namespace, connects it and returns its addresses.
+// add creates a namespace, connects it and returns its addresses.
 func (l *lab) add(id, config string) []string {
 	l.t.Helper()
 	l.addNS(id)
@@ -344,7 +344,7 @@ func TestPodTraffic(t *testing.T) {
 		l.want("host port from outside", l.get(l.outside, url), []string{outsideAddr, outsideAddr6}[i])
 		l.want("host port from a pod", l.get(a, url), aAddr[i])
 		if got := l.get(b, url); got == "" {
-			t.Error("a pod does not reach itself by its host port")
+			t.Error("a pod cannot reach itself through its host port")
 		}
 		if got := l.get(l.node, url); got == "" {
 			t.Error("the node does not reach its own host port")
@@ -356,7 +356,7 @@ func TestPodTraffic(t *testing.T) {
 	}
 	l.wantLoopbackProtected(b)
 
-	for _, pod := range []string{a, b, b} { // twice: it must not matter
+	for _, pod := range []string{a, b, b} { // DEL must be idempotent
 		if _, err := l.call("DEL", pod, ports); err != nil {
 			t.Error(err)
 		}
@@ -388,7 +388,7 @@ func (l *lab) wantClean() {
 		l.t.Errorf("rules left:\n%s", rules)
 	}
 	if n := strings.Count(rules, "masquerade comment"); n != 2 {
-		l.t.Errorf("%d masquerading rules, want one a family:\n%s", n, rules)
+		l.t.Errorf("%d masquerading rules, want one per address family:\n%s", n, rules)
 	}
 	// The kernel destroys a deleted namespace asynchronously.
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -430,7 +430,7 @@ func TestConcurrentAdds(t *testing.T) {
 		t.Errorf("%d addresses allocated, want %d", got, 2*pods)
 	}
 	if _, err := l.call("ADD", l.node+"-0", l.config); err == nil {
-		t.Error("a second add of one container succeeded")
+		t.Error("a second ADD of the same container succeeded")
 	}
 	// GC removes the attachments that the runtime does not list, and keeps the others.
 	keep := l.node + "-3"
@@ -439,11 +439,11 @@ func TestConcurrentAdds(t *testing.T) {
 		t.Error(err)
 	}
 	if got := len(l.reserved()); got != 2 {
-		t.Errorf("%d addresses allocated after collection, want 2", got)
+		t.Errorf("%d addresses allocated after GC, want 2", got)
 	}
 	rules := l.sh("ip netns exec %s nft list ruleset", l.node)
 	if !strings.Contains(rules, keep) || strings.Contains(rules, l.node+"-4\"") {
-		t.Errorf("wrong rules after collection:\n%s", rules)
+		t.Errorf("wrong rules after GC:\n%s", rules)
 	}
 	for i := range pods {
 		if _, err := l.call("DEL", fmt.Sprintf("%s-%d", l.node, i), l.config); err != nil {
@@ -453,7 +453,7 @@ func TestConcurrentAdds(t *testing.T) {
 	l.wantClean()
 }
 
-// TestNamespaceGone disconnects a pod whose namespace went without notice.
+// TestNamespaceGone disconnects a pod whose namespace has already been deleted.
 func TestNamespaceGone(t *testing.T) {
 	l := newLab(t)
 	pod := l.node + "-gone"
@@ -487,7 +487,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		n, err := parse(data)
 		if err == nil && (len(n.subnets) == 0 || n.dataDir == "") {
-			t.Errorf("accepted %q without what it needs", data)
+			t.Errorf("accepted %q without subnets or a data directory", data)
 		}
 	})
 }
