@@ -36,7 +36,7 @@ func mustOn(t *testing.T, c *Cluster, node, line string) string {
 	return out
 }
 
-// reaches reports whether the stand-in of one node answers another.
+// reaches reports whether one node can reach the fake daemon of another.
 func reaches(t *testing.T, c *Cluster, from, to string) bool {
 	t.Helper()
 	s, err := c.load()
@@ -126,7 +126,7 @@ func TestLifeAndNothingLeft(t *testing.T) {
 		t.Error("packets are still delayed")
 	}
 	if left := inNetwork(t, network); len(left) > 0 {
-		t.Errorf("on the machine there still run %v", left)
+		t.Errorf("processes still running on the machine: %v", left)
 	}
 	if l := after.Since(before); len(l) > 0 {
 		t.Errorf("left behind:\n%s", strings.Join(l, "\n"))
@@ -162,7 +162,7 @@ func testIsolation(t *testing.T, c *Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// With v2 alone mounted, v1 controllers that the kernel has stay outside.
+	// If only cgroup v2 is mounted, the kernel's v1 controllers stay outside the node's cgroup.
 	pure := len(hs) == 1 && hs[0].V2
 	for line := range strings.Lines(mustOn(t, c, "n1", "cat /proc/self/cgroup")) {
 		if pure && !strings.HasPrefix(line, "0::") {
@@ -188,7 +188,7 @@ func testIsolation(t *testing.T, c *Cluster) {
 	}
 	// There is no uplink, and connections to the outside fail fast.
 	if out, code := on(t, c, "n1", "ip -o link | grep -c .; ip route get 192.0.2.1; curl -sS --max-time 10 http://192.0.2.1/ 2>&1"); code == 0 || !strings.Contains(out, "192.0.2.1 via 10.77.0.1") {
-		t.Errorf("the way to the world: exit status %d, %q", code, out)
+		t.Errorf("route to the outside: exit status %d, %q", code, out)
 	}
 	if !reaches(t, c, "n1", "n2") || !reaches(t, c, "n3", "n1") {
 		t.Error("nodes do not reach each other")
@@ -215,13 +215,13 @@ func testExec(t *testing.T, c *Cluster) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := c.Exec(ctx, "n1", Command{Argv: []string{"sleep", "60"}}); !errors.Is(err, context.Canceled) {
-		t.Errorf("exec with a dead context: %v", err)
+		t.Errorf("exec with a canceled context: %v", err)
 	}
 	if _, err := c.Exec(t.Context(), "n1", Command{Argv: []string{"no-such-command"}}); !errors.Is(err, exec.ErrNotFound) {
-		t.Errorf("exec of nothing: %v", err)
+		t.Errorf("exec of a nonexistent command: %v", err)
 	}
 	if _, err := c.Exec(t.Context(), "n9", Command{Argv: []string{"true"}}); err == nil {
-		t.Error("exec on a node that is not there")
+		t.Error("exec on a nonexistent node: no error")
 	}
 }
 
@@ -280,7 +280,7 @@ func testLose(t *testing.T, c *Cluster) {
 		}
 	}
 	if err := c.Lose(t.Context(), 101, "n1"); err == nil {
-		t.Error("more is lost than there is")
+		t.Error("packet loss above 100 percent: no error")
 	}
 }
 
@@ -374,7 +374,7 @@ func testInstall(t *testing.T, c *Cluster) {
 	}
 	check("n2", binDir+"/"+daemon)
 	if err := c.Install("n2", "../elsewhere"); err == nil {
-		t.Error("programs outside the directory of the binaries are installed")
+		t.Error("installed binaries from outside the binary directory")
 	}
 }
 

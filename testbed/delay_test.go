@@ -49,7 +49,7 @@ func testDelay(t *testing.T, c *Cluster) process {
 			t.Fatal(err)
 		}
 		if took := quickest(); took > 0 {
-			t.Errorf("a delayed node that is partitioned off answers after %s", took)
+			t.Errorf("a delayed, partitioned node answers after %s", took)
 		}
 		if err := c.Crash(t.Context(), "n2"); err != nil {
 			t.Fatal(err)

@@ -29,7 +29,7 @@ func TestDisk(t *testing.T) {
 	starts := func(want string) {
 		t.Helper()
 		if got := mustOn(t, c, "n1", "findmnt -no FSTYPE -T /var/lib/moot/starts; wc -l </var/lib/moot/starts"); got != "ext4\n"+want {
-			t.Errorf("file system and starts of the daemon: %q, want %s", got, want)
+			t.Errorf("file system and daemon start count: %q, want %s", got, want)
 		}
 	}
 	full := func(want bool) {
@@ -58,7 +58,7 @@ func TestDisk(t *testing.T) {
 	must(c.SlowDown(t.Context(), 10, "n1"))
 	for range 2 {
 		if took := ten(); took < enough {
-			t.Errorf("10 writes at 10 a second take %s", took)
+			t.Errorf("10 writes at 10 per second took %s", took)
 		}
 		again()
 	}
@@ -66,7 +66,7 @@ func TestDisk(t *testing.T) {
 	must(c.Start(t.Context(), "n1"))
 	starts("1")
 	if took := ten(); took > enough {
-		t.Errorf("10 writes to a new disk take %s", took)
+		t.Errorf("10 writes to a new disk took %s", took)
 	}
 	must(c.Down(t.Context()))
 	if l := loops(t, c); len(l) > 0 {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// joining makes the stand-ins of a cluster join each other.
+// joining configures the fake daemons of a cluster to join each other.
 func joining(cfg *Config) {
 	cfg.Standalone, cfg.Port, cfg.CheckOneCluster = false, 7000, nil
 	cfg.TokenCommand = []string{cfg.Daemon[0], "stand-in-token"}
@@ -20,7 +20,7 @@ func TestJoin(t *testing.T) {
 	c := up(t, 3, joining)
 	for _, n := range []string{"n1", "n2", "n3"} {
 		if got := mustOn(t, c, n, "cat "+standInToken); got != "founded-by-n1" {
-			t.Errorf("%s is of the cluster %q", n, got)
+			t.Errorf("%s belongs to cluster %q", n, got)
 		}
 	}
 	if err := c.Crash(t.Context(), "n1", "n3"); err != nil {
@@ -47,7 +47,7 @@ func TestJoin(t *testing.T) {
 		}
 		mustOn(t, c, n, "test ! -e /var/old")
 		if got := mustOn(t, c, n, "cat "+standInToken); got != "founded-by-n1" {
-			t.Errorf("%s is of the cluster %q after it was wiped", n, got)
+			t.Errorf("%s belongs to cluster %q after it was wiped", n, got)
 		}
 	}
 	// A node that never joined, with no member available to admit it.
@@ -63,7 +63,7 @@ func TestJoin(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := c.Start(t.Context(), "n2"); err == nil || !strings.Contains(err.Error(), "no member is running") {
-		t.Errorf("start of a stranger alone: %v", err)
+		t.Errorf("start of a non-member while no member runs: %v", err)
 	}
 }
 
@@ -193,7 +193,7 @@ func testUnplug(t *testing.T, c *Cluster) {
 		t.Errorf("unplugged: %q", got)
 	}
 	if reaches(t, c, "n2", "n1") || reaches(t, c, "n1", "n2") {
-		t.Error("an unplugged node is reached or reaches")
+		t.Error("an unplugged node can still communicate")
 	}
 	for bare, want := range map[bool]string{false: "0\n1\n0", true: "0\n0\n0"} {
 		if err := c.Crash(t.Context(), "n1"); err != nil {
@@ -215,7 +215,7 @@ func testUnplug(t *testing.T, c *Cluster) {
 			t.Errorf("plugged in again: %q", got)
 		}
 		if !reaches(t, c, "n2", "n1") || !reaches(t, c, "n1", "n2") {
-			t.Error("plugged in again, it is not reached or does not reach")
+			t.Error("a node that is plugged in again cannot communicate in both directions")
 		}
 	}
 }

@@ -25,7 +25,7 @@ func testMachine(t *testing.T, c *Cluster) string {
 		return strings.TrimSpace(out.String()), code
 	}
 	if out, code := line("curl", "-sS", "--noproxy", "*", "--max-time", "2", "http://10.77.0.12:7000/"); code != 0 || out != "n2" {
-		t.Errorf("asked from the machine: exit status %d, %q", code, out)
+		t.Errorf("request from the machine: exit status %d, %q", code, out)
 	}
 	n1, err := c.Addr("n1")
 	if err != nil {
@@ -35,7 +35,7 @@ func testMachine(t *testing.T, c *Cluster) string {
 		t.Fatal(err)
 	}
 	if out, _ := line("ip", "route", "get", "192.0.2.1"); !strings.Contains(out, "via 10.77.0.11") || !strings.Contains(out, "src "+m.Addr.String()) {
-		t.Errorf("the way by a node: %q", out)
+		t.Errorf("route through a node: %q", out)
 	}
 	conn, err := m.Dial(t.Context(), "tcp", "10.77.0.11:7000")
 	if err != nil {
@@ -51,14 +51,14 @@ func testMachine(t *testing.T, c *Cluster) string {
 	}
 	again, err := c.Machine(t.Context(), "outside")
 	if err != nil || again.process != m.process {
-		t.Errorf("asked for again: %+v, %v", again, err)
+		t.Errorf("second request for the machine: %+v, %v", again, err)
 	}
 	network, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", m.process.PID))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if len(inNetwork(t, network)) < 2 {
-		t.Error("the orphan is not there")
+		t.Error("the orphaned process is not running")
 	}
 	return network
 }

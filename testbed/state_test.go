@@ -73,7 +73,7 @@ func TestProcessIdentity(t *testing.T) {
 	}
 	p.Start++
 	if p.alive() {
-		t.Error("a process with another start time is alive")
+		t.Error("a process with a different start time is reported as alive")
 	}
 	if err := p.killAndWait(t.Context(), nil); err != nil {
 		t.Errorf("kill of a process that is gone: %v", err)

@@ -23,7 +23,7 @@ func TestTargets(t *testing.T) {
 			t.Errorf("no target accept-%s", trial.name)
 		}
 		if !strings.Contains(list, trial.name) {
-			t.Errorf("make accept leaves %s out", trial.name)
+			t.Errorf("make accept omits %s", trial.name)
 		}
 	}
 }

@@ -14,7 +14,7 @@ func TestPodTimesNote(t *testing.T) {
 	var times podTimes
 	p := &corev1.Pod{}
 	if times.note(p, 1) {
-		t.Error("a pod without a node runs")
+		t.Error("a pod without a node is reported as running")
 	}
 	p.Spec.NodeName = "n1"
 	times.note(p, 2)
@@ -22,10 +22,10 @@ func TestPodTimesNote(t *testing.T) {
 	times.note(p, 3)
 	p.Status.Phase = corev1.PodRunning
 	if !times.note(p, 4) {
-		t.Error("the pod does not run")
+		t.Error("a running pod is not reported as running")
 	}
 	if times.note(p, 5) {
-		t.Error("the pod began to run twice")
+		t.Error("the pod's start was reported twice")
 	}
 	if want := (podTimes{Bound: 2, Sandbox: 3, Running: 4}); times != want {
 		t.Errorf("got %+v, want %+v", times, want)
@@ -68,7 +68,7 @@ func TestIdleUseSum(t *testing.T) {
 		2: {Name: shimName, CPU: 3 * time.Second, Anon: 6, Written: 10},
 		3: {Name: shimName, CPU: 3 * time.Second, Anon: 6},
 		4: {Name: benchName, Anon: 9},
-		5: {Name: "runc", CPU: time.Second, Anon: 99}, // came in between
+		5: {Name: "runc", CPU: time.Second, Anon: 99}, // started between the samples
 	}
 	var use idleUse
 	use.sum(before, after, 10*time.Second)
@@ -76,7 +76,7 @@ func TestIdleUseSum(t *testing.T) {
 		t.Errorf("memory: %+v", use)
 	}
 	if use.DaemonCPU != 0.1 || use.Written != 21 {
-		t.Errorf("processor and disk: %+v", use)
+		t.Errorf("CPU and disk: %+v", use)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestReadUsage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if u.Anon < 1<<16 || !strings.HasSuffix(os.Args[0], u.Name) {
-		t.Errorf("got %+v of this test", u)
+		t.Errorf("got %+v for this test process", u)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestKeyed(t *testing.T) {
 		}
 	}
 	if _, err := keyed(raw, "usec"); err == nil {
-		t.Error("found part of a key")
+		t.Error("part of a key matched")
 	}
 }
 

@@ -44,7 +44,7 @@ func TestSummarize(t *testing.T) {
 		{"....", 1, 0, 0, 0, 0},
 		{".x.", 11, 11, 1, 0, 0},
 		{".xxx.", 31, 31, 3, 0, 0},
-		// Others succeed between them: a spell, but no gap.
+		// Other tries succeed between the failures, so Spell grows but Gap does not.
 		{".x.x.x.", 11, 51, 3, 0, 0},
 		// A slow try counts as trouble until a later try succeeds.
 		{".s.", 11, 11, 0, 1, 0},
@@ -65,7 +65,7 @@ func TestSummarize(t *testing.T) {
 	}
 	tries, since, now := script("..x..")
 	if r := summarize(tries, since, now, time.Second); r.Hung != 500*time.Millisecond || r.Stall != 10*time.Millisecond {
-		t.Errorf("hung %s, stood still %s", r.Hung, r.Stall)
+		t.Errorf("hung %s, stalled %s", r.Hung, r.Stall)
 	}
 	if r := summarize(tries, since, now, time.Second); r.Calm != time.Minute-20*time.Millisecond || len(r.Failed) != 1 || r.Failed[0] != 20*time.Millisecond {
 		t.Errorf("calm %s, failed at %v", r.Calm, r.Failed)
@@ -101,7 +101,7 @@ func TestCallerGoesOn(t *testing.T) {
 	close(hang)
 	await(t, func() bool { return c.Peek().Longest > c.Peek().Window })
 	srv.CloseClientConnections()
-	_ = srv.Listener.Close() // from here on it refuses
+	_ = srv.Listener.Close() // new connections are refused from here on
 	await(t, func() bool { return c.Peek().Errors["connection refused"] > 3 })
 	cancel()
 	if err := <-ran; err != nil {
@@ -193,7 +193,7 @@ func await(t *testing.T, ok func() bool) {
 		select {
 		case <-tick.C:
 		case <-deadline:
-			t.Fatal("it did not come")
+			t.Fatal("timed out waiting for the condition")
 		}
 	}
 }

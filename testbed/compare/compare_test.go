@@ -38,7 +38,7 @@ func TestRecord(t *testing.T) {
 		}
 	}
 	if got, _ := complete(requests, at(1), 2); !got.Equal(at(2.5)) {
-		t.Errorf("of what was asked after a second two had answered at %s", got)
+		t.Errorf("counting only requests sent after one second, two replicas had answered at %s", got)
 	}
 }
 
@@ -48,7 +48,7 @@ func TestTable(t *testing.T) {
 	got := table(map[string]result{
 		"moot":       {Version: "moot\n1", Date: at(0), Outcomes: []outcome{well, well, well}},
 		"kubernetes": {Outcomes: []outcome{well, ill, well}},
-		"swarm":      {Outcomes: []outcome{well}}, // it did not get that far
+		"swarm":      {Outcomes: []outcome{well}}, // the run ended early
 	})
 	for _, want := range []string{
 		"|  | Moot | Kubernetes |\n", "| seconds with failed requests, and their share | 2 s, 2% | 0 s |\n",
@@ -59,7 +59,7 @@ func TestTable(t *testing.T) {
 		}
 	}
 	if got := table(nil); got != "" {
-		t.Errorf("of no results: %q", got)
+		t.Errorf("table without results: %q", got)
 	}
 }
 
@@ -71,6 +71,6 @@ func TestChoose(t *testing.T) {
 		t.Errorf("one name: %v, %v", one, err)
 	}
 	if _, err := choose([]string{"moot", "nomad"}); err == nil {
-		t.Error("an unknown system is chosen")
+		t.Error("an unknown system was accepted")
 	}
 }

@@ -58,13 +58,13 @@ spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080
 	})
 	// An unknown name gets a response, not a timeout.
 	if out, err := s.try("", "exec", "web", "-c", "web", "--", "/web", "get", "http://no-such-service."+s.name+".svc.cluster.local/"); err == nil || !strings.Contains(out, "no such host") {
-		t.Errorf("a name that is not there: %v: %s", err, out)
+		t.Errorf("lookup of a nonexistent name: %v: %s", err, out)
 	}
 	// Reach the API server through its Service, with the pod's service account.
 	token := s.kubectl("exec", "web", "-c", "web", "--", "/web", "cat", "/var/run/secrets/kubernetes.io/serviceaccount/token")
 	out := shell(t, "curl -sS --cacert /var/lib/moot/pki/ca.crt -o /dev/null -w '%{http_code}' -H 'Authorization: Bearer "+token+"' https://10.43.0.1/api 2>&1 || true")
 	if !strings.HasSuffix(out, "200") {
-		t.Errorf("the API by its Service and a pod's account: %s", out)
+		t.Errorf("API request through its Service with the pod's service account: %s", out)
 	}
 }
 
@@ -144,7 +144,7 @@ spec:
 	equal(t, "the boat", s.field("boat/b", ".spec.name"), "Fram")
 	for _, bad := range []string{fmt.Sprintf(boat, 9, "Fram"), fmt.Sprintf(boat, 3, "Titanic")} {
 		if out, err := s.try(bad, "apply", "-f", "-"); err == nil {
-			t.Errorf("a wrong boat is taken: %s", out)
+			t.Errorf("an invalid boat was accepted: %s", out)
 		}
 	}
 	s.kubectl("scale", "boat/b", "--replicas=2")
@@ -250,14 +250,14 @@ webhooks:
 		out, err := s.try(forbidden, "create", "-f", "-")
 		if err == nil {
 			s.kubectl("delete", "configmap", "bad")
-			return fmt.Errorf("it was taken")
+			return fmt.Errorf("the object was accepted")
 		}
 		if !strings.Contains(out, "the label says it is forbidden") {
 			return fmt.Errorf("refused for another reason: %s", out)
 		}
 		return nil
 	})
-	s.eventually("a good object is taken and changed", func() error {
+	s.eventually("a valid object is accepted and mutated", func() error {
 		if _, err := s.try("", "create", "configmap", "good", "--from-literal=a=b"); err != nil {
 			return err
 		}
@@ -271,7 +271,7 @@ webhooks:
 	// Without its pod, a webhook that fails closed rejects everything.
 	s.kubectl("delete", "pod", "hook")
 	if out, err := s.try("", "create", "configmap", "late"); err == nil {
-		t.Errorf("taken without the webhook: %s", out)
+		t.Errorf("accepted without the webhook: %s", out)
 	}
 }
 

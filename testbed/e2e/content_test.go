@@ -76,7 +76,7 @@ spec:
 	web("write", "/host/back", "from the pod")
 	equal(t, "the host's directory", shell(t, "cat /srv/shared/back"), "from the pod")
 	if _, err := s.try("", "exec", "all", "-c", "web", "--", "/web", "touch", "/projected/x"); err == nil {
-		t.Error("a read-only mount takes a file")
+		t.Error("a write to a read-only mount succeeded")
 	}
 	contains(t, "a memory volume", s.kubectl("exec", "all", "-c", "web", "--", "/web", "cat", "/proc/mounts"), "/memory tmpfs")
 
@@ -123,11 +123,11 @@ spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 	ip, podIP := s.field("service/web", ".spec.clusterIP"), s.field("pod/web", ".status.podIP")
 	s.answers("http://"+ip+"/", "hello from web")
 
-	// Not ready: out of the Service, but not restarted.
+	// A pod that is not ready is removed from the Service, but not restarted.
 	if _, err := curl(t.Context(), "http://"+podIP+":8080/unready"); err != nil {
 		t.Fatal(err)
 	}
-	s.eventually("out of the Service", func() error {
+	s.eventually("the pod is removed from the Service", func() error {
 		if out, err := curl(t.Context(), "http://"+ip+"/"); err == nil {
 			return fmt.Errorf("it still answers: %s", out)
 		}
@@ -139,7 +139,7 @@ spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
 	}
 	s.answers("http://"+ip+"/", "hello from web")
 
-	// Not alive: restarted, and back.
+	// A container that fails its liveness probe is restarted, and the pod becomes ready again.
 	if _, err := curl(t.Context(), "http://"+podIP+":8080/break"); err != nil {
 		t.Fatal(err)
 	}
@@ -197,7 +197,7 @@ spec:
 	contains(t, "processor limit in the kernel",
 		shell(t, fmt.Sprintf(find, uid, uid, "cpu.cfs_quota_us", "cpu.max")), "10000")
 	s.checkKilledBeforeDaemon("burstable", "besteffort") // Guaranteed pods too, but only with CAP_SYS_RESOURCE
-	s.eventually("the large one is refused", func() error {
+	s.eventually("the oversized pod is refused", func() error {
 		if r := s.field("pod/too-much", `.status.conditions[?(@.type=="PodScheduled")].reason`); r != "Unschedulable" {
 			return fmt.Errorf("reason %q", r)
 		}

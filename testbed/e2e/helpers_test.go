@@ -142,7 +142,7 @@ func (s *space) field(what, path string) string {
 	return s.kubectl("get", what, "-o", "jsonpath={"+path+"}")
 }
 
-// eventually tries until there is no error.
+// eventually retries until try returns nil.
 func (s *space) eventually(what string, try func() error) {
 	s.Helper()
 	eventually(s.T, what, try)

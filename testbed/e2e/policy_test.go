@@ -40,7 +40,7 @@ kind: NetworkPolicy
 metadata: {name: nobody}
 spec: {podSelector: {matchLabels: {app: web}}, policyTypes: [Ingress]}
 `)
-	s.eventually("no answer where nobody is let in", refused)
+	s.eventually("no answer when all ingress is denied", refused)
 	s.answers(service, "hello from web-") // the node itself
 	s.apply(`
 apiVersion: networking.k8s.io/v1
@@ -56,7 +56,7 @@ metadata: {name: silent}
 spec: {podSelector: {matchLabels: {silent: "yes"}}, policyTypes: [Egress]}
 `)
 	s.kubectl("label", "pod", "client", "asks=web")
-	s.eventually("an answer to who is let in", ask)
+	s.eventually("an answer for an allowed client", ask)
 	// This pod's labels allow ingress too, but its egress is denied.
 	s.apply(`
 apiVersion: v1

@@ -36,10 +36,10 @@ func TestRefusals(t *testing.T) {
 			if status := exitStatus(err); status <= 0 || status > 125 {
 				t.Errorf("exit status %d: %v", status, err)
 			}
-			t.Logf("it says: %s", out)
+			t.Logf("output: %s", out)
 			contains(t, "the reason", out, c.want...)
 			if strings.Count(out, "\n") > 10 || strings.Contains(out, "goroutine ") || strings.Contains(out, "Usage:") {
-				t.Errorf("it says too much:\n%s", out)
+				t.Errorf("the output is too long, or has a stack trace or usage text:\n%s", out)
 			}
 		})
 	}
@@ -63,7 +63,7 @@ func newSpare(t *testing.T) *spare {
 		if t.Failed() {
 			out, _ := bed(ctx, dir, "", "logs", node)
 			lines := strings.Split(out, "\n")
-			t.Logf("the daemon's log ends:\n%s", strings.Join(lines[max(0, len(lines)-40):], "\n"))
+			t.Logf("end of the daemon's log:\n%s", strings.Join(lines[max(0, len(lines)-40):], "\n"))
 		}
 		if out, err := bed(ctx, dir, "", "down"); err != nil {
 			t.Errorf("%v\n%s", err, out)
@@ -95,14 +95,14 @@ func TestDamagedStore(t *testing.T) {
 	s.on("cp -a /var/lib/moot/store /tmp/good && cd /var/lib/moot/store && f=$(find . -name 'MANIFEST-*' | head -1) && test -n \"$f\" && head -c 4096 /dev/urandom >\"$f\"")
 	out, err := bed(t.Context(), s.dir, "", "start", node, "--timeout", "60s")
 	if err == nil {
-		t.Fatal("it starts on a damaged store")
+		t.Fatal("the daemon started with a damaged store")
 	}
 	lines := strings.Split(strings.TrimSpace(out), "\n")
 	last := lines[len(lines)-1]
-	t.Logf("it says: %s", last)
+	t.Logf("output: %s", last)
 	contains(t, "the last line", last, "moot:", "store")
 	if strings.Contains(out, "goroutine ") {
-		t.Errorf("it panics:\n%s", out)
+		t.Errorf("the daemon panicked:\n%s", out)
 	}
 	s.on("rm -rf /var/lib/moot/store && cp -a /tmp/good /var/lib/moot/store")
 	s.bed("start", node)
@@ -129,18 +129,18 @@ func TestFullDisk(t *testing.T) {
 		acknowledged++
 	}
 	if refused == "" {
-		t.Fatal("a full disk takes 180 MB")
+		t.Fatal("a full disk accepted 180 MB")
 	}
 	t.Logf("after %d writes: %s", acknowledged, refused)
 	if acknowledged == 0 {
-		t.Error("refused with 50 MB free")
+		t.Error("the first write was refused with 50 MB free")
 	}
 	log := s.bed("logs", node)
 	contains(t, "what the client is told", refused, "space")
 	contains(t, "what the daemon says", log, "disk is nearly full")
 	s.on("rm /mnt/small/filler")
 	if out, err := bed(t.Context(), s.dir, "", "kill", node); err != nil {
-		t.Logf("the daemon had ended: %s", out)
+		t.Logf("the daemon had exited: %s", out)
 	}
 	s.on("mount -o remount,size=600m /mnt/small")
 	s.bed("start", node)

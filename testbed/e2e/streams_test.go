@@ -53,7 +53,7 @@ func TestLogsExecAttachCopy(t *testing.T) {
 	if out, err := tryOn(ctx, "attached\n", "timeout", "20", "kubectl", "-n", s.name, "attach", "-i", "web", "-c", "reader"); err != nil && exitStatus(err) != 124 {
 		t.Errorf("attach: %v: %s", err, out)
 	}
-	s.eventually("the reader has it", func() error {
+	s.eventually("the attached input appears in the log", func() error {
 		if out := s.kubectl("logs", "web", "-c", "reader"); !strings.Contains(out, "got attached") {
 			return fmt.Errorf("log: %q", out)
 		}
@@ -66,7 +66,7 @@ func TestLogsExecAttachCopy(t *testing.T) {
 	shell(t, "cd /tmp/cp && cmp dir/1 back/1 && cmp dir/2 back/2 && rm -r /tmp/cp")
 }
 
-// A followed log shows a line that is written after the following began.
+// A followed log shows a line that is written after the stream was opened.
 func TestFollowLogs(t *testing.T) {
 	t.Parallel()
 	s := newSpace(t)
@@ -122,7 +122,7 @@ func (s *space) follow(argv ...string) <-chan string {
 		for in := bufio.NewScanner(out); in.Scan(); {
 			select {
 			case lines <- in.Text():
-			default: // nobody reads any more
+			default: // no reader is left
 			}
 		}
 	}()

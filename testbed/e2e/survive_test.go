@@ -110,10 +110,10 @@ func TestDaemonKilled(t *testing.T) {
 	runBed(t, "kill", node)
 	equal(t, "process with the daemon dead", s.containerProcess(r.uid), r.process)
 	if _, err := curl(t.Context(), "http://"+r.podIP+":8080/"); err != nil {
-		t.Errorf("the pod with the daemon dead: %v", err)
+		t.Errorf("request to the pod while the daemon is down: %v", err)
 	}
 	if _, err := curl(t.Context(), "http://"+r.serviceIP+"/"); err != nil {
-		t.Errorf("the Service with the daemon dead: %v", err)
+		t.Errorf("request to the Service while the daemon is down: %v", err)
 	}
 	began := time.Now()
 	runBed(t, "start", node)
@@ -140,7 +140,7 @@ func TestDaemonStopped(t *testing.T) {
 	if err := unix.Kill(st.PID, unix.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	s.eventually("the daemon ends", func() error {
+	s.eventually("the daemon exits", func() error {
 		if now := nodeStatus(t); now.PID != 0 {
 			return fmt.Errorf("it runs: %s", now.Text)
 		}

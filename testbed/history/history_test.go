@@ -58,7 +58,7 @@ func TestCheckObjects(t *testing.T) {
 				t.Fatalf("%v", violations)
 			}
 			if c.why != "" && !strings.Contains(violations[0].Text, c.why) {
-				t.Errorf("%s: does not say %s", violations[0], c.why)
+				t.Errorf("%s: does not mention %s", violations[0], c.why)
 			}
 		})
 	}
@@ -67,7 +67,7 @@ func TestCheckObjects(t *testing.T) {
 // A check that times out reports the object as undecided.
 func TestUndecided(t *testing.T) {
 	var calls []Call
-	for i := range 40 { // all at once: any order may be the right one
+	for i := range 40 { // all concurrent, so any order is possible
 		calls = append(calls, Call{Client: i, Key: "x", Op: Create, Value: string(rune('a' + i)), Outcome: Unknown, End: 1})
 		calls = append(calls, Call{Client: i, Key: "x", Op: Delete, Base: uint64(i + 1), Outcome: Rejected, End: 100})
 	}
@@ -163,6 +163,6 @@ func TestCheckWatches(t *testing.T) {
 		}
 	}
 	if got := CheckWatches([]Watch{{Listed: 2, Version: 10, Values: []string{"a"}}}, calls); got != nil {
-		t.Errorf("a watch that was broken off has missed something: %v", got)
+		t.Errorf("an interrupted watch was reported as missing events: %v", got)
 	}
 }

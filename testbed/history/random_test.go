@@ -45,7 +45,7 @@ func (s *store) do(c Call) Call {
 	return c
 }
 
-// request is a call that reaches the store at a moment.
+// request is a call and the time at which it reaches the store.
 type request struct {
 	Call
 	at time.Duration
@@ -76,7 +76,7 @@ func randomHistory(rnd *rand.Rand, clients, each int) ([]Call, *store) {
 		}
 		r := queue[i]
 		queue = slices.Delete(queue, i, i+1)
-		if r.Outcome == Unknown { // it has arrived late
+		if r.Outcome == Unknown { // applied late
 			s.do(r.Call)
 			continue
 		}
@@ -119,10 +119,10 @@ func TestRandomHistories(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		calls, s := randomHistory(rnd, 2+rnd.IntN(4), 60)
 		if violations, undecided := CheckObjects(calls, time.Minute); len(violations)+len(undecided) > 0 {
-			t.Fatalf("seed %d: a good history: %v, undecided %v", seed, violations, undecided)
+			t.Fatalf("seed %d: valid history: %v, undecided %v", seed, violations, undecided)
 		}
 		if violations := CheckWatches([]Watch{{Version: 100, Events: s.events, Complete: true}}, calls); len(violations) > 0 {
-			t.Fatalf("seed %d: a good watch: %v", seed, violations)
+			t.Fatalf("seed %d: valid watch: %v", seed, violations)
 		}
 		for name, mutate := range mutations {
 			bad, ok := mutate(rnd, slices.Clone(calls))
@@ -137,7 +137,7 @@ func TestRandomHistories(t *testing.T) {
 	}
 	for name := range mutations {
 		if found[name] < 100 {
-			t.Errorf("%s: tried %d times only", name, found[name])
+			t.Errorf("%s: tried only %d times", name, found[name])
 		}
 	}
 }
@@ -201,7 +201,7 @@ func falseConflict(_ *rand.Rand, calls []Call) ([]Call, bool) {
 	return append(calls, update), true
 }
 
-// lostWrite forgets the last write to a key that was read afterwards.
+// lostWrite removes from the history a write that was read afterwards.
 func lostWrite(rnd *rand.Rand, calls []Call) ([]Call, bool) {
 	i, ok := pick(rnd, calls, func(c Call) bool {
 		return c.Op != Get && c.Op != Delete && c.Outcome == OK && slices.ContainsFunc(calls, func(r Call) bool {
@@ -235,7 +235,7 @@ func TestRandomWatches(t *testing.T) {
 			"shuffled": slices.SortedFunc(slices.Values(s.events), func(a, b Event) int { return cmp.Compare(a.Version^1, b.Version^1) }),
 		} {
 			if got := CheckWatches([]Watch{{Version: 100, Events: events, Complete: true}}, calls); len(got) == 0 {
-				t.Errorf("seed %d: a change was %s, and nothing found", seed, name)
+				t.Errorf("seed %d: a change was %s, but no violation was found", seed, name)
 			}
 		}
 	}

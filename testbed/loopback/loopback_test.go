@@ -12,12 +12,12 @@ import (
 func TestAddr(t *testing.T) {
 	first := loopback.Addr(t)
 	if second := loopback.Addr(t); second == first {
-		t.Errorf("%v was given twice", first)
+		t.Errorf("%v was returned twice", first)
 	}
 	var given any
 	t.Run("of a test that ended", func(t *testing.T) { given = loopback.Addr(t) })
 	if again := loopback.Addr(t); again != given {
-		t.Errorf("%v, though %v is free again", again, given)
+		t.Errorf("got %v, want the released address %v", again, given)
 	}
 }
 
@@ -33,7 +33,7 @@ func TestAddrLeavesOutWhatIsListenedOn(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := loopback.Addr(t); got == freed {
-			t.Errorf("%v has a listener for %s", got, network)
+			t.Errorf("got %v, which has a %s listener", got, network)
 		}
 		if err := l.Close(); err != nil {
 			t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 func TestIncludedScenarios(t *testing.T) {
 	names := scenarioNames()
 	if len(names) == 0 {
-		t.Fatal("there are none")
+		t.Fatal("no scenarios are included")
 	}
 	for _, name := range names {
 		s, err := readScript(name)
@@ -18,7 +18,7 @@ func TestIncludedScenarios(t *testing.T) {
 			continue
 		}
 		if s.About == "" {
-			t.Errorf("%s does not say what it is about", name)
+			t.Errorf("%s has no description", name)
 		}
 	}
 }

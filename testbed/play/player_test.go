@@ -29,10 +29,10 @@ func TestPick(t *testing.T) {
 		}
 	}
 	if _, err := p.pick("n9"); err == nil {
-		t.Error("n9 is no node, and is picked")
+		t.Error("picked n9, which is not a node")
 	}
 	if got, err := seeing().pick("all but one"); err != nil || len(got) != 0 {
-		t.Errorf("of no nodes: %v, %v", got, err)
+		t.Errorf("without nodes: %v, %v", got, err)
 	}
 }
 

@@ -25,7 +25,7 @@ func TestScreenFits(t *testing.T) {
 		last := out.String()[strings.LastIndex(out.String(), "\x1b[J")+len("\x1b[J"):]
 		lines := strings.Split(strings.TrimSuffix(last, "\n"), "\n")
 		if len(lines) >= rows || len(lines) != s.height {
-			t.Fatalf("%d lines on a screen of %d, noted as %d", len(lines), rows, s.height)
+			t.Fatalf("%d lines on a screen of %d rows, recorded as %d", len(lines), rows, s.height)
 		}
 		for _, line := range lines {
 			if plain := strings.NewReplacer("\x1b[31m", "", "\x1b[32m", "", "\x1b[0m", "").Replace(line); utf8.RuneCountInString(plain) > columns {

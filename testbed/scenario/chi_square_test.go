@@ -6,7 +6,7 @@ import (
 )
 
 func TestBeyond(t *testing.T) {
-	// Critical values of the usual tables.
+	// Critical values from standard chi-square tables.
 	for _, c := range []struct {
 		chi2    float64
 		freedom int
@@ -15,7 +15,7 @@ func TestBeyond(t *testing.T) {
 		{3.841, 1, 0.05}, {5.991, 2, 0.05}, {7.815, 3, 0.05}, {9.488, 4, 0.05}, {11.070, 5, 0.05}, {20.515, 5, 0.001}, {18.307, 10, 0.05}, {0, 5, 1},
 	} {
 		if got := beyond(c.chi2, c.freedom); math.Abs(got-c.p) > 1e-4 {
-			t.Errorf("beyond %v with %d: %v, want %v", c.chi2, c.freedom, got, c.p)
+			t.Errorf("beyond(%v, %d) = %v, want %v", c.chi2, c.freedom, got, c.p)
 		}
 	}
 }
@@ -28,6 +28,6 @@ func TestUnevenness(t *testing.T) {
 		t.Errorf("%v %v %v", chi2, p, err)
 	}
 	if _, _, err := unevenness([]int{0, 0}); err == nil {
-		t.Error("nothing was compared")
+		t.Error("all counts are zero: no error")
 	}
 }

@@ -32,6 +32,6 @@ func TestRecordedOnce(t *testing.T) {
 	}
 	server.Close()
 	if c.create(t.Context(), "n1", "counter-1"); len(o.record.of(counterKind)) != 1 {
-		t.Errorf("recorded %v: the second was never sent", o.record.of(counterKind))
+		t.Errorf("recorded %v, want one call: the second was never sent", o.record.of(counterKind))
 	}
 }

@@ -37,7 +37,7 @@ func TestSightings(t *testing.T) {
 	s.saw(2, at(4))
 	select {
 	case <-s.last:
-		t.Fatal("the last was not seen yet")
+		t.Fatal("finished before the last change was seen")
 	default:
 	}
 	s.saw(9, at(5))
@@ -64,20 +64,20 @@ func TestIsOurs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !isOurs(good, to) {
-		t.Error("a member's datagram is not taken")
+		t.Error("a member's datagram does not match")
 	}
 	if isOurs(good, netip.MustParseAddr("10.77.0.11")) {
-		t.Error("a datagram to another node is taken")
+		t.Error("a datagram to another node matches")
 	}
 	for _, i := range []int{12, 23, 36, 37} {
 		bad := slices.Clone(good)
 		bad[i]++
 		if isOurs(bad, to) {
-			t.Errorf("taken with byte %d changed", i)
+			t.Errorf("a frame with byte %d changed matches", i)
 		}
 	}
 	if isOurs(good[:41], to) || isOurs(nil, to) {
-		t.Error("a short frame is taken")
+		t.Error("a short frame matches")
 	}
 }
 

@@ -47,13 +47,13 @@ func TestWho(t *testing.T) {
 		w := httptest.NewRecorder()
 		reports([]asker{a}).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), "GET", "/take", nil))
 		if err := json.NewDecoder(w.Body).Decode(&list); err != nil || len(list) != 1 || list[0].Tries != 3 || a.Peek().Tries != 0 {
-			t.Errorf("taken: %+v, %v", list, err)
+			t.Errorf("/take returned %+v, %v", list, err)
 		}
 	}
 	if err := datagrams.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-answered; err == nil {
-		t.Error("a closed socket was read")
+		t.Error("reading a closed socket: no error")
 	}
 }

@@ -132,6 +132,6 @@ func TestNodesOfGoneMachinesAreDeleted(t *testing.T) {
 	broken.Store(false)
 	until("delete the Node whose machine is gone", func() bool { return !has("n1") })
 	if !has("n2") {
-		t.Error("a Node was deleted whose machine exists")
+		t.Error("a Node was deleted although its machine exists")
 	}
 }

@@ -142,7 +142,7 @@ func TestErrorsAreNoGoneMachines(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := p.InstanceExists(t.Context(), node("n1", "")); err == nil || !strings.Contains(err.Error(), "2 machines are named n1") {
-		t.Errorf("two machines of one name: error %v", err)
+		t.Errorf("two machines with the same name: error %v", err)
 	}
 }
 
@@ -236,7 +236,7 @@ func TestRoutes(t *testing.T) {
 		t.Errorf("%d routes are left, %v", len(routes), err)
 	}
 	if err := p.CreateRoute(t.Context(), cluster, "", &cloudprovider.Route{TargetNode: "n9", DestinationCIDR: "10.42.9.0/24"}); !errors.Is(err, cloudprovider.InstanceNotFound) {
-		t.Errorf("a route to no machine: error %v", err)
+		t.Errorf("a route to a nonexistent machine: error %v", err)
 	}
 }
 
