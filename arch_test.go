@@ -1,4 +1,4 @@
-// Package moot_test holds the architecture's import table over the code.
+// Package moot_test checks the code against the architecture's import table.
 package moot_test
 
 import (
@@ -13,8 +13,8 @@ import (
 
 const module = "github.com/mootkube/moot/"
 
-// mayImport says, for each room, which of our other rooms it may import
-// directly. Data and imports flow one way, down; see ARCHITECTURE.md.
+// mayImport lists, for each package tree, the other trees that it may import directly. Data and
+// imports flow one way, down; see ARCHITECTURE.md.
 var mayImport = map[string][]string{
 	"cmd/moot":        {"node", "cmd/dashboard", "cmd/moot-shim"},
 	"cmd/moot-shim":   {"node/net/host", "node/fence"},
@@ -25,12 +25,12 @@ var mayImport = map[string][]string{
 	"node/atomicfile": {},
 	"node/net/host":   {},
 	"sched":           {"sched/autoscale/externalgrpc"},
-	// A protocol, which programs of others speak, too.
+	// A protocol that third-party programs also use.
 	"sched/autoscale/externalgrpc": {},
 	"ebpf":                         {},
 	"gossip/etcd":                  {"gossip/store"},
 	"gossip":                       {"gossip/history", "gossip/exchange", "gossip/gather", "gossip/wake", "gossip/wire", "gossip/store", "gossip/term", "gossip/crdt"},
-	// Whole members, as the node puts them together.
+	// Runs complete members, assembled the same way as in the node.
 	"gossip/etcd/bench":    {"gossip/etcd", "gossip", "gossip/store", "gossip/crdt"},
 	"gossip/store":         {"gossip/store/disk", "gossip/term", "gossip/crdt"},
 	"gossip/store/disk":    {},
@@ -47,7 +47,7 @@ var mayImport = map[string][]string{
 	"testbed/play":         {"testbed", "cmd/dashboard"},
 }
 
-// onlyIn says which rooms alone may import an outside module.
+// onlyIn lists the only package trees that may import an external module.
 var onlyIn = map[string][]string{
 	"github.com/cilium/ebpf":              {"ebpf"},
 	"github.com/containerd/containerd/v2": {"node/runtime", "cmd/moot-shim"},
@@ -56,18 +56,18 @@ var onlyIn = map[string][]string{
 	"github.com/cockroachdb/pebble/v2":    {"gossip/store"},
 }
 
-// without says which outside modules a room must not reach, even indirectly:
-// what keeps its tests quick.
+// without lists the external modules that a package tree must not depend on, even indirectly. This
+// keeps its tests fast.
 var without = map[string][]string{
 	"gossip/crdt":  {"k8s.io/", "google.golang.org/grpc", "github.com/cockroachdb/pebble"},
 	"gossip/store": {"k8s.io/kubernetes", "k8s.io/apiserver"},
 	"testbed":      {"k8s.io/kubernetes"},
 	"ebpf":         {"k8s.io/"},
-	// Run several times for every pod.
+	// Runs several times for every pod.
 	"cmd/moot-shim": {"k8s.io/client-go", "k8s.io/kubernetes"},
 }
 
-// with says what a program must bring along, since the machine may lack it.
+// with lists the packages that a binary must embed, because the machine may lack their data.
 var with = map[string][]string{
 	"cmd/moot": {"time/tzdata"}, // time zones of CronJobs
 }
@@ -83,7 +83,7 @@ func TestImportTable(t *testing.T) {
 		from := strings.TrimPrefix(p.ImportPath, module)
 		room := roomOf(from)
 		if room == "" {
-			t.Errorf("%s is in no room of the import table", from)
+			t.Errorf("%s is not covered by the import table", from)
 			continue
 		}
 		for _, imp := range p.Imports {
@@ -97,7 +97,7 @@ func TestImportTable(t *testing.T) {
 		for _, bad := range without[room] {
 			for _, dep := range p.Deps {
 				if strings.HasPrefix(dep, bad) {
-					t.Errorf("%s reaches %s; %s must build without %s", from, dep, room, bad)
+					t.Errorf("%s depends on %s; %s must build without %s", from, dep, room, bad)
 					break
 				}
 			}
@@ -120,7 +120,7 @@ func checkImport(t *testing.T, room, from, imp string) {
 	}
 }
 
-// roomOf is the longest room the package lies in.
+// roomOf returns the most specific package tree in mayImport that contains the package.
 func roomOf(path string) string {
 	best := ""
 	for room := range mayImport {
