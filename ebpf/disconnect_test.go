@@ -46,10 +46,10 @@ func deadBackends(t *testing.T, cfg Config) {
 		direct, _ := connect(t, network, one.Addr.String())
 		n, err := b.Disconnect(t.Context(), []Target{{Addr: one.Addr, Protocol: p}})
 		if n != 1 || err != nil {
-			t.Errorf("%s: %d destroyed, %v, want 1", network, n, err)
+			t.Errorf("%s: %d sockets destroyed, %v; want 1", network, n, err)
 		}
 		if _, err := dead.Read(make([]byte, 1)); !errors.Is(err, unix.ECONNABORTED) {
-			t.Errorf("%s: the socket to the dead backend reads %v", network, err)
+			t.Errorf("%s: read from the socket to the dead backend: %v", network, err)
 		}
 		for what, c := range map[string]net.Conn{"another backend": other, "the address itself": direct} {
 			if _, err := c.Write([]byte("x")); err != nil {
@@ -91,18 +91,18 @@ func openingConnections(t *testing.T, cfg Config) {
 		{Addr: answering.Addr, Protocol: UDP, Opening: true},
 	})
 	if n != 1 || err != nil {
-		t.Errorf("%d destroyed, %v, want 1", n, err)
+		t.Errorf("%d sockets destroyed, %v; want 1", n, err)
 	}
 	for what, c := range map[string]struct {
 		fd   int
 		want unix.Errno
 	}{"to the Service": {opening, unix.ECONNABORTED}, "to the backend itself": {direct, 0}} {
 		if got, err := unix.GetsockoptInt(c.fd, unix.SOL_SOCKET, unix.SO_ERROR); err != nil || unix.Errno(got) != c.want {
-			t.Errorf("the connection opening %s: %v, %v; want %v", what, unix.Errno(got), err, c.want)
+			t.Errorf("the pending connection %s: %v, %v; want %v", what, unix.Errno(got), err, c.want)
 		}
 	}
 	if _, err := datagrams.Write([]byte("x")); err != nil {
-		t.Errorf("UDP to a suspect: %v", err)
+		t.Errorf("UDP to a suspect backend: %v", err)
 	}
 	// The backend is now dead. That overrides Opening, so the established connection ends too.
 	n, err = b.Disconnect(t.Context(), []Target{
@@ -110,10 +110,10 @@ func openingConnections(t *testing.T, cfg Config) {
 		{Addr: answering.Addr, Protocol: TCP, Opening: true},
 	})
 	if n != 1 || err != nil {
-		t.Errorf("%d destroyed, %v, want 1", n, err)
+		t.Errorf("%d sockets destroyed, %v; want 1", n, err)
 	}
 	if _, err := open.Read(make([]byte, 1)); !errors.Is(err, unix.ECONNABORTED) {
-		t.Errorf("the open connection reads %v", err)
+		t.Errorf("read from the established connection: %v", err)
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)
@@ -184,17 +184,17 @@ func socketsInPods(t *testing.T, cfg Config) {
 	fd := <-pod
 	n, err := b.Disconnect(t.Context(), []Target{{Addr: dead.Addr, Protocol: UDP}})
 	if n != 1 || err != nil {
-		t.Errorf("%d destroyed, %v, want 1", n, err)
+		t.Errorf("%d sockets destroyed, %v; want 1", n, err)
 	}
 	if _, err := unix.Read(fd, make([]byte, 1)); !errors.Is(err, unix.ECONNABORTED) {
-		t.Errorf("the pod reads %v", err)
+		t.Errorf("read from the pod's socket: %v", err)
 	}
 	if err := errors.Join(unix.Close(fd), b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// podNamespaces makes an empty /run/netns for this process.
+// podNamespaces creates an empty /run/netns for this process.
 func podNamespaces(t *testing.T) {
 	t.Helper()
 	if err := unix.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil {
@@ -205,7 +205,7 @@ func podNamespaces(t *testing.T) {
 	}
 }
 
-// newPodNamespace gives the thread a network namespace as a pod has one.
+// newPodNamespace moves the thread into a new network namespace, like that of a pod.
 func newPodNamespace(name string) error {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// A field that misses the digest would never be updated in the kernel. This test needs no kernel.
+// A field that the digest omits would never be updated in the kernel. This test needs no kernel.
 func TestEveryServiceFieldReachesTheMaps(t *testing.T) {
 	other := netip.MustParseAddrPort("10.42.0.9:80")
 	edits := map[string]func(*Service){

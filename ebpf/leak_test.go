@@ -18,8 +18,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// object is a program, map or link in the kernel: "prog", "map" or "link", and its
-// number.
+// object is a program, map or link in the kernel: its kind ("prog", "map" or "link") and its ID.
 type object struct {
 	kind string
 	id   uint64
@@ -59,7 +58,7 @@ func opened(t *testing.T) map[object]bool {
 	for _, fd := range fds {
 		f, err := os.Open(filepath.Join("/proc/self/fdinfo", fd.Name()))
 		if err != nil {
-			continue // that of the listing
+			continue // the descriptor that listed the directory is closed
 		}
 		for lines := bufio.NewScanner(f); lines.Scan(); {
 			kind, id, _ := strings.Cut(lines.Text(), "_id:")
@@ -117,9 +116,9 @@ func TestNothingIsLeft(t *testing.T) {
 				return
 			}
 			cfg.NoTCX = noTCX
-			silence(t) // makes a device
+			silence(t) // creates an interface
 			ours := map[object]bool{}
-			for range 3 { // the first opens, the others adopt
+			for range 3 { // the first round creates the objects, the others adopt them
 				b := openNode(t, cfg)
 				if err := errors.Join(b.Resync(shop()), b.SetDevices([]string{"silent"}, []string{"silentp"})); err != nil {
 					t.Fatal(err)
@@ -136,8 +135,8 @@ func TestNothingIsLeft(t *testing.T) {
 				keep := pinned(t, cfg.Pins)
 				maps.Copy(keep, filters(t))
 				maps.Copy(keep, used(t, keep))
-				if n := len(keep); n < 8+11+8+3 { // links and programs of sockets, pinned maps, programs of packets
-					t.Errorf("%d objects live on", n)
+				if n := len(keep); n < 8+11+8+3 { // socket links and programs, pinned maps, packet programs
+					t.Errorf("only %d objects remain after Close", n)
 				}
 				for o := range keep {
 					if !ours[o] {
@@ -151,7 +150,7 @@ func TestNothingIsLeft(t *testing.T) {
 			}
 			gone(t, "after Remove", ours, nil)
 			if left := opened(t); len(left) > 0 {
-				t.Errorf("open after Remove: %v", left)
+				t.Errorf("objects still open after Remove: %v", left)
 			}
 		})
 	}
@@ -181,7 +180,7 @@ func filters(t *testing.T) map[object]bool {
 	return out
 }
 
-// used lists the maps that the programs among the objects use.
+// used lists the maps that are used by the programs among these objects.
 func used(t *testing.T, of map[object]bool) map[object]bool {
 	t.Helper()
 	out := map[object]bool{}
@@ -214,13 +213,13 @@ func gone(t *testing.T, when string, all, keep map[object]bool) {
 	for o := range all {
 		if keep[o] {
 			if !o.alive(t) {
-				t.Errorf("%s: %s %d is pinned and gone", when, o.kind, o.id)
+				t.Errorf("%s: %s %d was freed although it is pinned", when, o.kind, o.id)
 			}
 			continue
 		}
 		for o.alive(t) {
 			if time.Now().After(deadline) {
-				t.Errorf("%s: %s %d is left", when, o.kind, o.id)
+				t.Errorf("%s: %s %d was not freed", when, o.kind, o.id)
 				break
 			}
 			runtime.Gosched()

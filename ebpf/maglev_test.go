@@ -28,9 +28,9 @@ func TestMaglevIsBalanced(t *testing.T) {
 			for _, b := range table {
 				count[b]++
 			}
-			// They take turns: none is more than one slot ahead of another.
+			// Backends take turns, so their slot counts differ by at most one.
 			if least, most := slices.Min(count), slices.Max(count); most-least > 1 {
-				t.Errorf("slots a backend: from %d to %d", least, most)
+				t.Errorf("slots per backend range from %d to %d, want a difference of at most 1", least, most)
 			}
 		})
 	}
@@ -43,7 +43,7 @@ func TestMaglevDoesNotDependOnTheOrder(t *testing.T) {
 		mixed := slices.Clone(backends)
 		rand.New(rand.NewPCG(seed, 1)).Shuffle(len(mixed), func(i, j int) { mixed[i], mixed[j] = mixed[j], mixed[i] })
 		if seed%2 == 0 {
-			mixed = append(mixed, mixed[0]) // named twice
+			mixed = append(mixed, mixed[0]) // a duplicate
 		}
 		for slot, b := range maglev(mixed) {
 			if mixed[b].Addr != backends[want[slot]].Addr {
@@ -60,7 +60,7 @@ func TestMaglevDisturbsLittle(t *testing.T) {
 		gone := n / 2
 		after := maglev(slices.Delete(slices.Clone(backends), gone, gone+1))
 		if len(before) != len(after) {
-			t.Fatalf("%d backends: %d slots became %d", n, len(before), len(after))
+			t.Fatalf("%d backends: the table size changed from %d to %d slots", n, len(before), len(after))
 		}
 		own, moved := 0, 0
 		for slot, b := range before {
@@ -76,10 +76,10 @@ func TestMaglevDisturbsLittle(t *testing.T) {
 			}
 		}
 		share := float64(moved) / float64(len(before))
-		t.Logf("%d backends: one goes: %d slots were its own, %d of %d others moved (%.2f%%)",
+		t.Logf("%d backends, one removed: it had %d slots; %d of the other %d moved (%.2f%%)",
 			n, own, moved, len(before)-own, 100*share)
-		// The paper's figure 12 has below 2 % at such ratios of slots to backends;
-		// plain modulo would move nearly all.
+		// Figure 12 of the Maglev paper shows less than 2% at such ratios of slots to backends.
+		// Plain modulo hashing would move nearly all slots.
 		if share > 0.06 {
 			t.Errorf("%d backends: %.1f%% of the other slots moved", n, 100*share)
 		}
@@ -88,6 +88,6 @@ func TestMaglevDisturbsLittle(t *testing.T) {
 
 func TestMaglevOfNothing(t *testing.T) {
 	if table := maglev(nil); len(table) != 0 {
-		t.Errorf("%d slots", len(table))
+		t.Errorf("got %d slots, want 0", len(table))
 	}
 }

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	benchPort    = 20000   // the first of the flows'
-	benchPackets = 1 << 18 // a round and side
+	benchPort    = 20000   // the port of the first flow
+	benchPackets = 1 << 18 // per round and variant
 )
 
 // BenchmarkNodePort makes one CPU receive 64-byte packets as a NIC driver does, and counts those
@@ -103,11 +103,11 @@ func newBenchLab(b *testing.B, side string, flows int) *benchLab {
 	sink := l.sink(pod)
 	l.attach("out", "eth0", sink)
 	l.attach("b", "eth0", sink)
-	// With a program of its own a veth device receives as a driver does.
+	// With an XDP program attached, a veth interface receives packets like a NIC driver.
 	l.attach("a", "eth0", l.program(asm.Instructions{asm.Mov.Imm(asm.R0, xdpPass), asm.Return()}))
 	l.run("a", "eth0", func(index int) error { l.device = index; return nil })
 	l.send = l.sender(target, flows, driver)
-	l.rate(max(4*flows, 1000)) // every connection is known
+	l.rate(max(4*flows, 1000)) // warm-up: every connection is tracked afterwards
 	return l
 }
 
@@ -122,7 +122,7 @@ func (l *lab) attach(ns, device string, p *ebpf.Program) {
 	})
 }
 
-// sendBack has a tc program redirect all that eth0 of node a receives.
+// sendBack attaches a tc program that redirects every packet that eth0 of node a receives.
 func (l *benchLab) sendBack() {
 	l.t.Helper()
 	l.run("a", "eth0", func(index int) error {
@@ -151,7 +151,7 @@ func (l *benchLab) rate(packets int) float64 {
 		start := threadTime(l.t)
 		ctx := struct{ Data, DataEnd, Meta, Ingress, Queue, Egress uint32 }{DataEnd: benchFrame, Ingress: uint32(l.device)} //nolint:gosec // an index
 		_, err := l.send.Run(&ebpf.RunOptions{
-			Data: make([]byte, benchFrame), Context: ctx, Repeat: uint32(packets), Flags: liveFrames, //nolint:gosec // not so many
+			Data: make([]byte, benchFrame), Context: ctx, Repeat: uint32(packets), Flags: liveFrames, //nolint:gosec // a small count
 		})
 		took = threadTime(l.t) - start
 		return err
@@ -190,7 +190,7 @@ func (l *benchLab) arrived() int {
 	if err := l.sunk.Lookup(uint32(0), &n); err != nil {
 		l.t.Fatal(err)
 	}
-	return int(n) //nolint:gosec // not so many
+	return int(n) //nolint:gosec // a small count
 }
 
 // sink counts the packets to the address and drops all packets.
@@ -202,7 +202,7 @@ func (l *benchLab) sink(at netip.AddrPort) *ebpf.Program {
 		asm.Mov.Reg(asm.R4, asm.R2), asm.Add.Imm(asm.R4, 38),
 		asm.JGT.Reg(asm.R4, asm.R3, "drop"),
 		asm.LoadMem(asm.R4, asm.R2, 30, asm.Word),
-		asm.JNE.Imm32(asm.R4, int32(binary.NativeEndian.Uint32(addr[:])), "drop"), //nolint:gosec // bits
+		asm.JNE.Imm32(asm.R4, int32(binary.NativeEndian.Uint32(addr[:])), "drop"), //nolint:gosec // only the bits matter
 		asm.LoadMem(asm.R4, asm.R2, 36, asm.Half),
 		asm.JNE.Imm(asm.R4, int32(binary.NativeEndian.Uint16(port[:])), "drop"),
 		asm.LoadMapValue(asm.R1, l.sunk.FD(), 0), asm.Mov.Imm(asm.R2, 1), asm.StoreXAdd(asm.R1, asm.R2, asm.DWord),
@@ -233,12 +233,12 @@ func (l *benchLab) sender(to netip.AddrPort, flows int, driver *ebpf.Program) *e
 		asm.JGT.Reg(asm.R4, asm.R3, "drop"),
 	}
 	for at := 0; at < benchFrame; at += 4 {
-		ins = append(ins, asm.StoreImm(asm.R2, int16(at), int64(int32(binary.NativeEndian.Uint32(f[at:]))), asm.Word)) //nolint:gosec // bits
+		ins = append(ins, asm.StoreImm(asm.R2, int16(at), int64(int32(binary.NativeEndian.Uint32(f[at:]))), asm.Word)) //nolint:gosec // only the bits matter
 	}
 	return l.program(append(ins,
 		asm.LoadMapValue(asm.R3, next.FD(), 0), asm.LoadMem(asm.R4, asm.R3, 0, asm.DWord),
 		asm.Mov.Reg(asm.R5, asm.R4), asm.Add.Imm(asm.R5, 1),
-		asm.JLT.Imm(asm.R5, int32(flows), "count"), asm.Mov.Imm(asm.R5, 0), //nolint:gosec // not so many
+		asm.JLT.Imm(asm.R5, int32(flows), "count"), asm.Mov.Imm(asm.R5, 0), //nolint:gosec // a small count
 		asm.StoreMem(asm.R3, 0, asm.R5, asm.DWord).WithSymbol("count"),
 		asm.Add.Imm(asm.R4, benchPort), asm.Mov.Reg(asm.R5, asm.R4), asm.HostTo(asm.BE, asm.R5, asm.Half),
 		asm.StoreMem(asm.R2, 34, asm.R5, asm.Half),
@@ -264,7 +264,7 @@ func (l *lab) run(ns, device string, f func(index int) error) {
 	}
 }
 
-// program is an XDP program.
+// program loads the instructions as an XDP program.
 func (l *lab) program(ins asm.Instructions) *ebpf.Program {
 	l.t.Helper()
 	prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.XDP, Instructions: ins, License: "GPL"})

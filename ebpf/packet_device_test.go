@@ -31,7 +31,7 @@ func TestRecreatedInterfacesAreServed(t *testing.T) {
 				l.in("lan", "ip link set port-a master lan up")
 				l.in("a", "ip link set eth0 up", "ip addr add "+addrOf["a"][0]+"/24 dev eth0", "ip addr add "+addrOf["a"][1]+"/64 dev eth0 nodad")
 				if is := l.device("a", "eth0").Index; fmt.Sprint(is) != index {
-					t.Fatalf("eth0 has the number %d, not %s", is, index)
+					t.Fatalf("eth0 has index %d, want %s", is, index)
 				}
 				if err := l.do("a", func() error { return p.setDevices([]string{"eth0"}, nil) }); err != nil {
 					t.Fatal(err)
@@ -39,12 +39,12 @@ func TestRecreatedInterfacesAreServed(t *testing.T) {
 				for family, name := range families {
 					conn, _, who, _, err := l.hello(netip.AddrPortFrom(netip.MustParseAddr(addrOf["a"][family]), nodePort))
 					if err != nil || who != "poda" {
-						t.Fatalf("%s by eth0 with number %s: %s, %v", name, index, who, err)
+						t.Fatalf("%s via eth0 with index %s: got %s, %v; want poda", name, index, who, err)
 					}
 					_ = conn.Close()
 				}
 				if out := l.in("a", "ip link show dev eth0"); strings.Contains(out, "prog/xdp") != l.xdp {
-					t.Errorf("with number %s:\n%s", index, out)
+					t.Errorf("wrong XDP state with index %s:\n%s", index, out)
 				}
 			}
 		})
@@ -56,7 +56,7 @@ func TestRecreatedInterfacesAreServed(t *testing.T) {
 func TestFailedXDPIsNotRetried(t *testing.T) {
 	l := newLab(t, false)
 	l.xdp = true
-	// Frames as large as this leave a driver no room for the program.
+	// Drivers reject the program at this MTU.
 	l.in("lan", "ip link set port-a mtu 9000")
 	l.in("a", "ip link set eth0 mtu 9000")
 	p := l.open(false, false, nil)
@@ -64,19 +64,19 @@ func TestFailedXDPIsNotRetried(t *testing.T) {
 	index := l.device("a", "eth0").Index
 	first := p.refused[index]
 	if !first.byKernel {
-		t.Fatalf("not refused: %+v", first)
+		t.Fatalf("the kernel did not reject the program: %+v", first)
 	}
 	look := func() error { return p.setDevices([]string{"eth0"}, nil) }
 	prog := p.xdp
-	p.xdp = p.coll.Programs["moot_uplink_in"] // which no driver takes: asked again it would say so
+	p.xdp = p.coll.Programs["moot_uplink_in"] // no driver accepts this, so a retry would change the error
 	if err := l.do("a", look); err != nil || p.refused[index] != first {
-		t.Errorf("asked again: %+v, %v; before %+v", p.refused[index], err, first)
+		t.Errorf("the attach was retried: got %+v, %v; want %+v", p.refused[index], err, first)
 	}
 	p.xdp = prog
 	l.in("lan", "ip link set port-a mtu 1500")
 	l.in("a", "ip link set eth0 mtu 1500")
 	if err := l.do("a", look); err != nil || len(p.refused) > 0 {
-		t.Errorf("with smaller frames: %+v, %v", p.refused, err)
+		t.Errorf("still rejected with a smaller MTU: %+v, %v", p.refused, err)
 	}
 	err := l.do("a", func() error {
 		dev, err := netlink.LinkByName("eth0")
@@ -129,7 +129,7 @@ func (l *lab) tunnel() [2]netip.Addr {
 	return [2]netip.Addr{netip.MustParseAddr("10.99.0.1"), netip.MustParseAddr("fd99:1::1")}
 }
 
-// Clients that come by a VPN or another tunnel reach Services, too.
+// Clients that connect through a VPN or another tunnel also reach Services.
 func TestInterfacesWithoutEthernetAreServed(t *testing.T) {
 	everywhere(t, func(t *testing.T, l *lab, p *packets) {
 		node := l.tunnel()
@@ -155,7 +155,7 @@ func TestInterfacesWithoutEthernetAreServed(t *testing.T) {
 					continue
 				}
 				if kept := client == conn.LocalAddr().String(); who != pod || kept != (pod == "poda") {
-					t.Errorf("%s: %s answered, which saw %s, of %s", name, who, client, conn.LocalAddr())
+					t.Errorf("%s: %s answered and saw client %s; the client's address is %s", name, who, client, conn.LocalAddr())
 				}
 				if err := echo(conn, r, 1<<20); err != nil {
 					t.Errorf("%s %s: large transfer: %v", name, pod, err)
@@ -172,7 +172,7 @@ func TestInterfacesWithoutEthernetAreServed(t *testing.T) {
 			}
 			serve(t, p, Frontend{anyAddr(family), TCP, Outside}, Service{}, 1+uint32(family), id+200)
 			if conn, err := l.dial("tcp", at); !errors.Is(err, syscall.ECONNREFUSED) {
-				t.Errorf("%s: without a backend: %v, %v", name, conn, err)
+				t.Errorf("%s: connect without a backend: %v, %v", name, conn, err)
 			}
 		}
 	})

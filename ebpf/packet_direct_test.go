@@ -29,7 +29,7 @@ func TestDirectConnectionsFromTheSamePort(t *testing.T) {
 	}
 }
 
-// talkFrom has a short conversation that both sides end.
+// talkFrom exchanges a little data from the given port. Both sides close the connection.
 func (l *lab) talkFrom(port int, to string) error {
 	d := net.Dialer{
 		Timeout: 2 * time.Second, LocalAddr: &net.TCPAddr{Port: port},

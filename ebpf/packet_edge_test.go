@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A packet too large for the way to its backend: the client learns by ICMP how
-// large one may be, sends it in fragments that fit, and is answered.
+// If a packet is too large for the path to its backend, the client learns the path MTU by ICMP,
+// sends fragments that fit, and gets an answer.
 func TestClientsFromOutsideLearnThePathMTU(t *testing.T) {
 	everywhere(t, func(t *testing.T, l *lab, p *packets) {
 		askBothPods(t, l, p, 1440, func(pod string) {
@@ -68,9 +68,9 @@ func TestHopsAreCounted(t *testing.T) {
 				}
 				return unix.Connect(fd, &unix.SockaddrInet4{Port: int(at.Port()), Addr: at.Addr().As4()})
 			})
-			// Not ETIMEDOUT: the error came from a router, and was for this socket.
+			// Not ETIMEDOUT: the router's ICMP error must be matched to this socket.
 			if !errors.Is(err, syscall.EHOSTUNREACH) {
-				t.Errorf("%s: one hop: %v, want %v", pod, err, syscall.EHOSTUNREACH)
+				t.Errorf("%s: with a TTL of 1: got %v, want %v", pod, err, syscall.EHOSTUNREACH)
 			}
 		}
 	})
@@ -102,7 +102,7 @@ func TestClientsOfOtherRangesAreKeptOut(t *testing.T) {
 					return unix.Connect(fd, &unix.SockaddrInet6{Port: 80, Addr: at.Addr().As16()})
 				})
 				if !errors.Is(err, syscall.EINPROGRESS) {
-					t.Errorf("%s: service %d: %v, want silence", name, i, err)
+					t.Errorf("%s: service %d: got %v, want no response", name, i, err)
 				}
 			}
 		}
@@ -124,12 +124,12 @@ func TestTaggedPacketsAreLeftToTheirDevice(t *testing.T) {
 		copy(in, link)
 		l.put("out", slices.Insert(in, 12, tag...))
 	}
-	awaitFlow(t, p, 40002) // the last: the others came before it
+	awaitFlow(t, p, 40002) // sent last, so the others have been processed
 	if hasFlow(t, p, 40000) {
-		t.Error("a packet of a VLAN was balanced by the device below")
+		t.Error("a VLAN packet was balanced on the parent interface")
 	}
 	if !hasFlow(t, p, 40001) {
-		t.Error("a packet with a priority and of no VLAN was not balanced")
+		t.Error("a priority-tagged packet without a VLAN was not balanced")
 	}
 }
 
@@ -145,13 +145,13 @@ func TestFramesForOtherMachinesAreLeftAlone(t *testing.T) {
 		copy(in, slices.Concat(mac, l.device("out", "eth0").HardwareAddr))
 		l.put("out", in)
 	}
-	awaitFlow(t, p, 40001) // the last: the other came before it
+	awaitFlow(t, p, 40001) // sent last, so the other has been processed
 	if hasFlow(t, p, 40000) {
 		t.Error("a frame for another machine was balanced")
 	}
 }
 
-// hasFlow reports whether a connection from the client's port is kept.
+// hasFlow reports whether a connection from the client's port is tracked.
 func hasFlow(t *testing.T, p *packets, port uint16) bool {
 	t.Helper()
 	for k := range flows(t, p) {
@@ -166,7 +166,7 @@ func awaitFlow(t *testing.T, p *packets, port uint16) {
 	t.Helper()
 	for start := time.Now(); !hasFlow(t, p, port); {
 		if time.Since(start) > patience {
-			t.Fatal("no packet came through")
+			t.Fatal("no packet arrived")
 		}
 	}
 }

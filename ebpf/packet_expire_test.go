@@ -11,7 +11,7 @@ func TestFinishedConnectionsExpire(t *testing.T) {
 	l := newLab(t, false)
 	p := l.open(false, false, nil)
 	defer l.close(p)
-	const mark = 4242 // no packet of this test gives a connection this number
+	const mark = 4242 // no packet in this test has this sequence number
 	port := uint16(40000)
 	for _, proto := range []Protocol{TCP, UDP} {
 		front := Frontend{netip.AddrPortFrom(netip.MustParseAddr(addrOf["lb"][0]), 80), proto, Outside}
@@ -20,7 +20,7 @@ func TestFinishedConnectionsExpire(t *testing.T) {
 			lifetime := flow{State: state}.lifetime(proto)
 			for _, quiet := range []time.Duration{lifetime / 2, lifetime * 3 / 2} {
 				if monotonic(t) < uint64(quiet) {
-					continue // the machine has not run for so long
+					continue // the machine's uptime is too short
 				}
 				port++
 				packet := frame{proto: proto, src: netip.AddrPortFrom(netip.MustParseAddr(addrOf["out"][0]), port), dst: front.Addr, flags: syn}
@@ -37,7 +37,7 @@ func TestFinishedConnectionsExpire(t *testing.T) {
 				l.send(p, packet)
 				for _, f := range flows(t, p) {
 					if (f.SYN != mark) != over {
-						t.Errorf("%s in state %d, quiet for %v: the programs take notice %t", proto, state, quiet, !over)
+						t.Errorf("%s in state %d, idle for %v: want the programs to use the entry: %t", proto, state, quiet, !over)
 					}
 				}
 				quieten()
@@ -46,7 +46,7 @@ func TestFinishedConnectionsExpire(t *testing.T) {
 					want = 2
 				}
 				if n, err := p.expire(); n != want || err != nil || len(flows(t, p)) != 2-want {
-					t.Errorf("%s in state %d, quiet for %v: %d entries expired, %v; want %d", proto, state, quiet, n, err, want)
+					t.Errorf("%s in state %d, idle for %v: %d entries expired, %v; want %d", proto, state, quiet, n, err, want)
 				}
 				for key := range flows(t, p) {
 					if err := p.coll.Maps["moot_flows"].Delete(key); err != nil {

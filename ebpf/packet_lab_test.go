@@ -29,10 +29,10 @@ type lab struct {
 	pins string
 
 	overlay bool
-	xdp     bool // eth0 of node a's driver leads packets on
+	xdp     bool // node a forwards packets with XDP in the driver of eth0
 }
 
-// Where things are, by family: IPv4, IPv6.
+// The lab's addresses, indexed by family: IPv4, IPv6.
 var (
 	addrOf = map[string][2]string{
 		"out": {"10.0.0.9", "fd10::9"}, "a": {"10.0.0.1", "fd10::1"}, "b": {"10.0.0.2", "fd10::2"},
@@ -56,7 +56,7 @@ func newPins(t testing.TB) *lab {
 			t.Error(err)
 		}
 	})
-	// The root of a bpffs has files of the kernel's.
+	// The root of a bpffs contains files that the kernel created.
 	l := &lab{t: t, tag: fmt.Sprintf("moot-%d-", os.Getpid()), pins: filepath.Join(mount, "moot")}
 	if err := os.Mkdir(l.pins, 0o700); err != nil {
 		t.Fatal(err)
@@ -174,7 +174,7 @@ func (l *lab) open(noTCX, overlay bool, shared map[string]*ebpf.Map) *packets {
 		if overlay {
 			over = []string{"vx"}
 		}
-		if l.xdp { // a veth device is refused; this one's packets have checksums
+		if l.xdp { // checkXDP rejects veth interfaces, but this one's packets have checksums
 			p.checkXDP = func(netlink.Link, []netlink.Link) error { return nil }
 		}
 		return p.setDevices([]string{"eth0"}, over)
@@ -216,11 +216,11 @@ func (l *lab) close(p *packets) {
 	}
 	left, err := os.ReadDir(l.pins)
 	if err != nil || len(left) > 0 {
-		l.t.Errorf("pins that stay: %v, %v", left, err)
+		l.t.Errorf("pins left behind: %v, %v", left, err)
 	}
 	l.noXDP()
 	if out := l.in("a", "tc qdisc show dev eth0"); strings.Contains(out, "clsact") {
-		l.t.Errorf("qdiscs that stay:\n%s", out)
+		l.t.Errorf("qdiscs left behind:\n%s", out)
 	}
 }
 
@@ -234,7 +234,7 @@ func (l *lab) noXDP() {
 			return
 		}
 		if time.Since(start) > patience {
-			l.t.Fatalf("an XDP program stays:\n%s", out)
+			l.t.Fatalf("an XDP program is still attached:\n%s", out)
 		}
 	}
 }
@@ -253,7 +253,7 @@ func anyAddr(family int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.IPv6Unspecified(), nodePort)
 }
 
-// serve writes a frontend as the balancer does; set is new with each change.
+// serve writes a frontend as the balancer does. Each change needs a new value for set.
 func serve(t testing.TB, p *packets, f Frontend, s Service, id, set uint32) {
 	t.Helper()
 	svc := service{ID: id, Set: set, Affinity: affinitySeconds(s.Affinity)}

@@ -33,11 +33,11 @@ func TestAnswersFollowTheirClients(t *testing.T) {
 						continue
 					}
 					if n++; f.Ifindex != device {
-						t.Errorf("%s %s, come in by %d: %v is answered by %d", name, proto, device, key, f.Ifindex)
+						t.Errorf("%s %s, received on interface %d: entry %v replies on interface %d", name, proto, device, key, f.Ifindex)
 					}
 				}
 				if n != 2 {
-					t.Errorf("%s %s: %d entries of one connection", name, proto, n)
+					t.Errorf("%s %s: got %d entries for one connection, want 2", name, proto, n)
 				}
 			}
 		}

@@ -77,7 +77,7 @@ func (l *lab) dial(network string, to netip.AddrPort) (conn net.Conn, err error)
 	return conn, err
 }
 
-// hello connects and returns who answered and whom it saw.
+// hello connects and returns the server's name and the client address that the server saw.
 func (l *lab) hello(to netip.AddrPort) (conn net.Conn, r *bufio.Reader, who, client string, err error) {
 	conn, err = l.dial("tcp", to)
 	if err != nil {
@@ -116,7 +116,7 @@ func ask(conn net.Conn, text string) (who string, err error) {
 	return "", errors.New("no answer")
 }
 
-// echo sends size random bytes and compares what comes back.
+// echo sends size random bytes and checks that the same bytes come back.
 func echo(conn net.Conn, r io.Reader, size int) error {
 	want := make([]byte, size)
 	src := rand.NewChaCha8([32]byte{byte(size)})
@@ -143,8 +143,8 @@ func onPod(ns string, family int) Backend {
 	}
 }
 
-// everywhere runs the test with routes and with VXLAN, with tcx and with filters,
-// and with XDP beside these.
+// everywhere runs the test with routes and with VXLAN, with tcx and with tc filters, and
+// additionally with XDP.
 func everywhere(t *testing.T, f func(t *testing.T, l *lab, p *packets)) {
 	for _, overlay := range []bool{false, true} {
 		for _, attach := range []string{"tcx", "clsact", "xdp"} {
@@ -188,7 +188,7 @@ func TestClientsFromOutsideReachBackends(t *testing.T) {
 						defer func() { _ = conn.Close() }()
 						kept := client == conn.LocalAddr().String()
 						if who != pod || kept != (pod == "poda") {
-							t.Errorf("%s answered, which saw %s, of %s", who, client, conn.LocalAddr())
+							t.Errorf("%s answered and saw client %s; the client's address is %s", who, client, conn.LocalAddr())
 						}
 						if err := echo(conn, r, 8<<20); err != nil {
 							t.Errorf("large transfer: %v", err)
@@ -248,8 +248,8 @@ func TestClientsFromOutsideInParallel(t *testing.T) {
 				chi += d * d / (clients / 2)
 			}
 			t.Logf("%s: spread %v, chi-square %.2f (1 degree of freedom, 15.1 is p=0.0001)", name, count, chi)
-			if chi > 25 { // p = 6e-7, and ephemeral ports are no random numbers
-				t.Errorf("%s: spread %v", name, count)
+			if chi > 25 { // p = 6e-7; the margin is wide because ephemeral ports are not random
+				t.Errorf("%s: uneven distribution %v", name, count)
 			}
 		}
 	})
@@ -281,17 +281,17 @@ func TestOpenConnectionsOutliveDaemonAndBackendChange(t *testing.T) {
 					_ = again.Close()
 				}
 				if err := <-done; err != nil {
-					t.Errorf("%s %s: open transfer: %v", name, pod, err)
+					t.Errorf("%s %s: transfer in progress: %v", name, pod, err)
 				}
 				gone := onPod(pod, family).Addr
 				n, err := p.forget(func(proto Protocol, at netip.AddrPort) bool { return proto == TCP && at == gone })
 				if err != nil || n < 1 {
-					t.Errorf("%s: %d connections forgotten, %v", name, n, err)
+					t.Errorf("%s: %d connections deleted, %v", name, n, err)
 				}
 				if err := echo(conn, r, 1); err == nil {
 					t.Errorf("%s %s: a connection to a removed backend still works", name, pod)
 				} else if !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.EPIPE) {
-					t.Errorf("%s %s: connection to a backend that is gone: %v, want it reset", name, pod, err)
+					t.Errorf("%s %s: connection to a removed backend: got %v, want a reset", name, pod, err)
 				}
 				_ = conn.Close()
 			}
@@ -322,14 +322,14 @@ func TestNoBackendRefusesAndSourcesAreKept(t *testing.T) {
 				if _, err := ask(u, "x"); !errors.Is(err, syscall.ECONNREFUSED) {
 					t.Errorf("%s %s: UDP without a backend: %v", name, f, err)
 				}
-				// It comes back: the same client is served.
+				// The backend returns, and the same client is served.
 				serve(t, p, Frontend{front, UDP, Outside}, Service{Backends: []Backend{onPod("podb", family)}}, id+100, id+200)
 				if who, err := ask(u, "x"); err != nil || who != "podb" {
 					t.Errorf("%s %s: UDP with a backend again: %s, %v", name, f, who, err)
 				}
 				_ = u.Close()
 			}
-			// A backend that does not listen: its rejection reaches the client.
+			// If a backend does not listen, its rejection reaches the client.
 			for i, pod := range []string{"poda", "podb"} {
 				deaf := onPod(pod, family)
 				deaf.Addr = netip.AddrPortFrom(deaf.Addr.Addr(), 9)
@@ -340,11 +340,11 @@ func TestNoBackendRefusesAndSourcesAreKept(t *testing.T) {
 					t.Fatal(err)
 				}
 				if _, err := ask(u, "x"); !errors.Is(err, syscall.ECONNREFUSED) {
-					t.Errorf("%s: ICMP error of %s: %v", name, pod, err)
+					t.Errorf("%s: ICMP error from %s: %v", name, pod, err)
 				}
 				_ = u.Close()
 			}
-			// Sources.
+			// Source ranges.
 			allowed := netip.PrefixFrom(netip.MustParseAddr(addrOf["out"][family]), 24+family*40)
 			other := netip.PrefixFrom(netip.MustParseAddr(addrOf["poda"][family]), 24)
 			id := uint32(family + 900)
@@ -355,7 +355,7 @@ func TestNoBackendRefusesAndSourcesAreKept(t *testing.T) {
 				t.Fatal(err)
 			}
 			if _, err := ask(u, "x"); err != nil {
-				t.Errorf("%s: a client of an allowed range: %v", name, err)
+				t.Errorf("%s: client in an allowed range: %v", name, err)
 			}
 			_ = u.Close()
 		}
@@ -381,7 +381,7 @@ func TestAffinityOfClientsFromOutside(t *testing.T) {
 				if first == "" {
 					first = who
 				} else if who != first {
-					t.Fatalf("%s: %s, then %s", name, first, who)
+					t.Fatalf("%s: the backend changed from %s to %s despite affinity", name, first, who)
 				}
 			}
 			left := pods[:1]
@@ -392,7 +392,7 @@ func TestAffinityOfClientsFromOutside(t *testing.T) {
 			serve(t, p, front, s, id, id+10)
 			conn, _, who, _, err := l.hello(at)
 			if err != nil || who == first {
-				t.Fatalf("%s: its backend is gone: %s, %v", name, who, err)
+				t.Fatalf("%s: after the client's backend was removed: %s, %v", name, who, err)
 			}
 			_ = conn.Close()
 			s.Backends = pods // the first is back, but the client stays with the second
@@ -427,7 +427,7 @@ func TestOwnPortsOfTheNodeAreLeftAlone(t *testing.T) {
 			n++
 		}
 		if n > 0 {
-			t.Errorf("%d connections are kept that are no Service's", n)
+			t.Errorf("%d connections are tracked that belong to no Service", n)
 		}
 	})
 }

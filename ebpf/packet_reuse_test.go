@@ -145,7 +145,7 @@ func TestPortReuse(t *testing.T) {
 					c.answer = func(flags uint8) {
 						t.Helper()
 						if _, back := c.lab.answer(p, c.forwarded, flags, local); back.src != c.front.Addr || back.dst != c.from {
-							t.Fatalf("the answer is forwarded as %s > %s", back.src, back.dst)
+							t.Fatalf("the reply is forwarded as %s > %s", back.src, back.dst)
 						}
 					}
 					before := len(flows(t, p))
@@ -155,14 +155,14 @@ func TestPortReuse(t *testing.T) {
 					tc.steps(c)
 					c.answer(0)
 					if n := len(flows(t, p)) - before; n != 2 {
-						t.Errorf("%d entries are kept of one connection, want both ways of it", n)
+						t.Errorf("got %d entries for one connection, want one per direction", n)
 					}
 					if c.forwarded.dst == old.dst {
 						return
 					}
 					// Late packets from the old backend no longer count as replies.
 					if verdict, back := c.lab.answer(p, old, ack, local); verdict != verdictNext || back.src != old.dst {
-						t.Errorf("an answer of the old backend is forwarded as %s > %s, verdict %d", back.src, back.dst, verdict)
+						t.Errorf("a reply from the old backend is forwarded as %s > %s, verdict %d", back.src, back.dst, verdict)
 					}
 				})
 			}
@@ -211,7 +211,7 @@ func TestExpiryKeepsAReusedPort(t *testing.T) {
 	first.seq = 2
 	l.send(p, first)
 	if f, kept := flows(t, p)[taken]; !kept || f.Dst != other {
-		t.Errorf("the new owner's entry: %+v, there %t", f, kept)
+		t.Errorf("the entry of the connection that reuses the port: %+v, exists: %t", f, kept)
 	}
 }
 
@@ -235,13 +235,13 @@ func TestAffinityOfPacketsRunsOut(t *testing.T) {
 	for _, proto := range []Protocol{TCP, UDP} {
 		front := Frontend{netip.AddrPortFrom(netip.MustParseAddr(addrOf["lb"][0]), 80), proto, Outside}
 		serve(t, p, front, Service{Backends: pods, Affinity: 10 * time.Second}, id, 1)
-		next := func() netip.AddrPort { // each a connection of its own
+		next := func() netip.AddrPort { // each call opens a new connection
 			from = netip.AddrPortFrom(from.Addr(), from.Port()+1)
 			return l.send(p, frame{proto: proto, src: from, dst: front.Addr, flags: syn}).dst
 		}
 		key := affinityKey{Client: from.Addr().As16(), ID: id}
-		_ = p.coll.Maps["moot_affinity"].Delete(key) // of the protocol before
-		home := next()                               // by the table
+		_ = p.coll.Maps["moot_affinity"].Delete(key) // left by the previous protocol
+		home := next()                               // chosen by the Maglev table
 		other := pods[0].Addr
 		if other == home {
 			other = pods[1].Addr
@@ -260,11 +260,11 @@ func TestAffinityOfPacketsRunsOut(t *testing.T) {
 		} {
 			put(t, p, "moot_affinity", key, affinity{Addr: tc.last.Addr().As16(), Port: order(tc.last.Port()), Seen: tc.seen})
 			if got := next(); got != tc.want {
-				t.Errorf("%s: last with %s %s: led to %s, want %s", proto, tc.last, what, got, tc.want)
+				t.Errorf("%s: last backend %s (%s): forwarded to %s, want %s", proto, tc.last, what, got, tc.want)
 			}
 			var is affinity
 			if err := p.coll.Maps["moot_affinity"].Lookup(key, &is); err != nil || is.Addr != tc.want.Addr().As16() || is.Seen < now {
-				t.Errorf("%s: last with %s %s: then noted %+v, %v", proto, tc.last, what, is, err)
+				t.Errorf("%s: last backend %s (%s): wrong affinity entry %+v, %v", proto, tc.last, what, is, err)
 			}
 		}
 	}
@@ -283,7 +283,7 @@ func TestClientsOfDeadBackendConnectElsewhere(t *testing.T) {
 			// client on the same kernel (6.1) does not retransmit it.
 			conn, _, who, _, err := l.hello(fronts[family].Addr)
 			if err != nil || who != "podb" {
-				t.Fatalf("%s: before: %s, %v", name, who, err)
+				t.Fatalf("%s: before the backend died: %s, %v", name, who, err)
 			}
 			_ = conn.Close()
 		}
@@ -302,19 +302,19 @@ func TestClientsOfDeadBackendConnectElsewhere(t *testing.T) {
 				conn, _, who, _, err := l.hello(front.Addr)
 				done <- result{conn, who, err}
 			}()
-			for len(flows(t, p)) == before { // its SYN went to the dead one
+			for len(flows(t, p)) == before { // wait until the SYN has gone to the dead backend
 				if time.Since(start) > patience {
-					t.Fatal("no SYN came")
+					t.Fatal("no SYN arrived")
 				}
 			}
 			serve(t, p, front, Service{Backends: []Backend{onPod("poda", family)}}, id, id+10)
 			changed := time.Since(start)
 			r := <-done
 			took := time.Since(start)
-			// A client waits a second, then twice as long each time: on a slow
-			// machine some of its SYNs went before the change.
+			// A client retransmits after one second and then doubles the interval. On a slow
+			// machine, several SYNs are sent before the change.
 			if r.err != nil || r.who != "poda" || took > 2*changed+2*time.Second {
-				t.Errorf("%s: %s answered after %v, changed after %v, %v", name, r.who, took, changed, r.err)
+				t.Errorf("%s: %s answered after %v; the backends changed after %v; error: %v", name, r.who, took, changed, r.err)
 				continue
 			}
 			t.Logf("%s: served after %v", name, took)

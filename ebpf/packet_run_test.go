@@ -19,7 +19,7 @@ const (
 	verdictRedirect = 7
 )
 
-// Flags of TCP.
+// TCP flags.
 const (
 	fin = 1 << iota
 	syn
@@ -32,18 +32,18 @@ const (
 type frame struct {
 	proto    Protocol
 	src, dst netip.AddrPort
-	flags    uint8 // of TCP
+	flags    uint8 // TCP flags
 	seq      uint32
 	ttl      uint8
 	payload  []byte
 }
 
-// bytes returns it as an Ethernet frame with checksums that are right.
+// bytes encodes the packet as an Ethernet frame with correct checksums.
 func (f frame) bytes() []byte {
 	l4 := order(f.src.Port())
 	segment := append(l4[:], 0, 0)
 	binary.BigEndian.PutUint16(segment[2:], f.dst.Port())
-	at := 6 // of the checksum
+	at := 6 // offset of the checksum
 	if f.proto == TCP {
 		at = 16
 		segment = binary.BigEndian.AppendUint32(segment, f.seq)
@@ -79,8 +79,8 @@ func pseudo(src, dst netip.Addr, proto Protocol, size int) []byte {
 	return append(out, 0, uint8(proto), byte(size>>8), byte(size))
 }
 
-// sum16 is the Internet checksum's sum (RFC 1071), each part of even length but
-// the last.
+// sum16 returns the one's complement sum for the Internet checksum (RFC 1071). All parts except the
+// last must have an even length.
 func sum16(parts ...[]byte) uint16 {
 	var sum uint32
 	for _, p := range parts {

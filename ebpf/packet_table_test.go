@@ -54,8 +54,8 @@ func TestPacketsInAndOut(t *testing.T) {
 			flags   uint8
 			program string
 			verdict uint32
-			src     string // none: the client's own, port and all
-			dst     string // none: not touched at all
+			src     string // empty: the client's address and port are unchanged
+			dst     string // empty: the packet is not modified
 			dport   uint16
 		}{
 			"NodePort":                {addr("a"), nodePort, syn, "", verdictRedirect, addr("a"), addr("podb"), podPort},
@@ -72,7 +72,7 @@ func TestPacketsInAndOut(t *testing.T) {
 			"leaving":                 {addr("a"), nodePort, syn, "moot_uplink_out", verdictNext, "", untouched, 0},
 		} {
 			for _, proto := range []Protocol{TCP, UDP} {
-				port++ // no connection is known
+				port++ // a new port, so the connection is not tracked yet
 				client := netip.AddrPortFrom(netip.MustParseAddr(addr("out")), port)
 				in := frame{proto: proto, src: client, dst: netip.AddrPortFrom(netip.MustParseAddr(c.to), c.port), flags: c.flags, ttl: 64, payload: []byte("words")}
 				program := c.program
@@ -85,11 +85,11 @@ func TestPacketsInAndOut(t *testing.T) {
 				if c.dst != untouched {
 					want.dst = netip.AddrPortFrom(netip.MustParseAddr(c.dst), c.dport)
 				} else if !bytes.Equal(out, in.bytes()) {
-					t.Errorf("%s, %s %s: changed", what, name, proto)
+					t.Errorf("%s, %s %s: the packet was modified", what, name, proto)
 				}
 				if c.src != "" {
 					if sport := got.src.Port(); sport < 10240 || sport >= 30000 {
-						t.Errorf("%s, %s %s: from port %d", what, name, proto, sport)
+						t.Errorf("%s, %s %s: source port %d is out of range", what, name, proto, sport)
 					}
 					want.src, want.ttl = netip.AddrPortFrom(netip.MustParseAddr(c.src), got.src.Port()), 63
 				}
@@ -111,7 +111,7 @@ func TestPacketsInAndOut(t *testing.T) {
 	}
 }
 
-// odd is a datagram or segment of a client to a frontend here, by family.
+// odd returns a client's UDP or TCP packet to a frontend on this node, in the given family.
 func odd(family int, proto Protocol, port uint16) frame {
 	return frame{
 		proto: proto, flags: syn, ttl: 64, payload: []byte("some words"),
@@ -136,11 +136,11 @@ func TestPacketsOfOtherKindsAreLeftAlone(t *testing.T) {
 		for _, proto := range []Protocol{TCP, UDP} {
 			whole := odd(family, proto, 50000).bytes()
 			need := head + map[Protocol]int{TCP: 14, UDP: 4}[proto]
-			for n := head; n < need; n++ { // shorter ones the kernel refuses to try
+			for n := head; n < need; n++ { // the kernel refuses test runs with shorter packets
 				untouched(name+" cut short", whole[:n])
 			}
 		}
-		kind := head - 11 // where the header tells the protocol
+		kind := head - 11 // offset of the protocol field
 		if family == 1 {
 			kind = 20
 		}
@@ -150,17 +150,17 @@ func TestPacketsOfOtherKindsAreLeftAlone(t *testing.T) {
 			untouched(name+" of another protocol", in)
 		}
 		in := odd(family, TCP, 50000).bytes()
-		in[14] = 0x25 // of version 2
+		in[14] = 0x25 // IP version 2
 		untouched(name+" of no version", in)
 		in = odd(family, TCP, 50000).bytes()
 		in[12], in[13] = 0x08, 0x06
 		untouched("ARP", in)
 	}
 	if n := len(flows(t, p)); n > 0 {
-		t.Errorf("%d entries are kept of them", n)
+		t.Errorf("these packets created %d flow entries", n)
 	}
 	short := odd(0, TCP, 50000).bytes()
-	short[14] = 0x42 // a header of 8 bytes
+	short[14] = 0x42 // header length of 8 bytes
 	untouched("IPv4 with a short header", short)
 }
 
@@ -177,18 +177,18 @@ func TestWrongChecksumsStayWrong(t *testing.T) {
 			in[last] ^= 0x40
 			_, out := l.pass(p, "moot_uplink_in", in)
 			if _, err := read(out); err == nil || bytes.Equal(in, out) {
-				t.Errorf("%s %s: mended", name, proto)
+				t.Errorf("%s %s: the checksum was corrected, or the packet was not translated", name, proto)
 			}
 			out[last] ^= 0x40
 			if _, err := read(out); err != nil {
-				t.Errorf("%s %s: wrong by another amount: %v", name, proto, err)
+				t.Errorf("%s %s: the checksum is wrong by a different amount: %v", name, proto, err)
 			}
 		}
 	}
 	in := odd(0, UDP, 50009).bytes()
 	in[40], in[41] = 0, 0
 	if _, out := l.pass(p, "moot_uplink_in", in); out[40] != 0 || out[41] != 0 || bytes.Equal(in, out) {
-		t.Errorf("a datagram without checksum has %x", out[40:42])
+		t.Errorf("a datagram without a checksum got the checksum %x", out[40:42])
 	}
 }
 
@@ -227,7 +227,7 @@ func TestFragmentsFollowTheirFirst(t *testing.T) {
 		}
 		lost := cut(64, false, 1)
 		if verdict, out := l.pass(p, "moot_uplink_in", lost); verdict != verdictNext || !bytes.Equal(lost, out) {
-			t.Errorf("%s: a fragment without its first: verdict %d", name, verdict)
+			t.Errorf("%s: a fragment without a first fragment: verdict %d", name, verdict)
 		}
 		pod := onPod("poda", family).Addr.Addr()
 		for _, offset := range []uint16{0, 64, 128} {
@@ -265,7 +265,7 @@ func TestGarbageIsSurvived(t *testing.T) {
 		for range rnd.IntN(12) {
 			in[14+rnd.IntN(len(in)-14)] = byte(rnd.Uint32())
 		}
-		in = in[:max(54, len(in)-rnd.IntN(2)*rnd.IntN(len(in)))] // shorter ones the kernel refuses to try
+		in = in[:max(54, len(in)-rnd.IntN(2)*rnd.IntN(len(in)))] // the kernel refuses test runs with shorter packets
 		for _, program := range []string{"moot_uplink_in", "moot_uplink_out", "moot_overlay_in"} {
 			verdict, out := l.pass(p, program, in)
 			if len(out) != len(in) || verdict != verdictNext && verdict != verdictDrop && verdict != verdictRedirect {

@@ -35,7 +35,8 @@ func (l *lab) likeCards() {
 	l.attach("lan", "port-a", l.program(asm.Instructions{asm.Mov.Imm(asm.R0, xdpPass), asm.Return()}))
 }
 
-// withoutTXChecksum has the kernel fill in the checksums of what the device sends.
+// withoutTXChecksum turns off checksum offload, so the kernel computes the checksums of the packets
+// that the interface sends.
 func withoutTXChecksum(device string) error {
 	const set = 0x17 // ETHTOOL_STXCSUM
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
@@ -57,7 +58,7 @@ func withoutTXChecksum(device string) error {
 	return nil
 }
 
-// passXDP gives the XDP program one frame as if it came by eth0 of node a.
+// passXDP runs the XDP program on one frame, as if it arrived on eth0 of node a.
 func (l *lab) passXDP(p *packets, in []byte) (verdict uint32, out []byte) {
 	l.t.Helper()
 	err := l.do("a", func() error {
@@ -102,7 +103,7 @@ func wired(t *testing.T, l *lab, p *packets, family int, proto Protocol) (there,
 	return there, back
 }
 
-// wire is the frame as it comes to node a.
+// wire encodes the frame as it arrives at node a.
 func (f frame) wire() []byte {
 	b := f.bytes()
 	copy(b, macOfA)
@@ -129,7 +130,7 @@ func TestXDPForwardsLikeTC(t *testing.T) {
 				if verdict != verdictRedirect {
 					t.Fatalf("%s %s %s: the tc program returns %d", name, proto, way, verdict)
 				}
-				copy(want, macOfOther) // which the kernel fills in later
+				copy(want, macOfOther) // the kernel fills this in later
 				copy(want[6:], macOfA)
 				verdict, got := l.passXDP(p, f.wire())
 				if verdict != xdpTX || !bytes.Equal(got, want) {
@@ -143,7 +144,7 @@ func TestXDPForwardsLikeTC(t *testing.T) {
 	}
 }
 
-// A datagram without a checksum stays without.
+// A datagram without a checksum does not get one.
 func TestXDPKeepsAMissingChecksum(t *testing.T) {
 	l, p := xdpLab(t)
 	there, _ := wired(t, l, p, 0, UDP)
@@ -194,11 +195,11 @@ func TestXDPLeavesTheRestToTheStack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f, _ := wired(t, l, p, 0, TCP)
 			if verdict, _ := l.passXDP(p, f.wire()); verdict != xdpTX {
-				t.Fatalf("verdict %d before", verdict)
+				t.Fatalf("verdict %d for the unmodified packet, want XDP_TX", verdict)
 			}
 			in := spoil(t, f)
 			if verdict, out := l.passXDP(p, in); verdict != xdpPass || !bytes.Equal(in, out) {
-				t.Errorf("verdict %d, %x, came as %x", verdict, out, in)
+				t.Errorf("got verdict %d, %x; want XDP_PASS, %x", verdict, out, in)
 			}
 			for key := range flows(t, p) {
 				_ = p.coll.Maps["moot_flows"].Delete(key)
@@ -215,7 +216,7 @@ func TestXDPLeavesTheRestToTheStack(t *testing.T) {
 	})
 }
 
-// Of a connection's packets few reach the stack, and all arrive.
+// All packets of a connection arrive, and only a few go through the stack.
 func TestXDPCarriesConnections(t *testing.T) {
 	l, p := xdpLab(t)
 	l.servers("podb")
@@ -245,9 +246,9 @@ func TestXDPCarriesConnections(t *testing.T) {
 		}
 		_ = conn.Close()
 		driver, stack = runs(p.xdp)-driver, runs(p.coll.Programs["moot_uplink_in"])-stack
-		t.Logf("%s: %d packets, %d of them to the stack", name, driver, stack)
+		t.Logf("%s: %d packets, %d of them passed to the stack", name, driver, stack)
 		if driver < 1000 || stack > driver/10 {
-			t.Errorf("%s: %d packets, %d of them to the stack", name, driver, stack)
+			t.Errorf("%s: %d packets, %d of them passed to the stack", name, driver, stack)
 		}
 	}
 }
@@ -267,7 +268,7 @@ func TestXDPSkipsUnsuitableInterfaces(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.noXDP()
-	for _, l.xdp = range []bool{true, false} { // a daemon that is not asked for it takes it away
+	for _, l.xdp = range []bool{true, false} { // a daemon with XDP turned off detaches the program
 		l.reopen(p)
 	}
 	l.noXDP()

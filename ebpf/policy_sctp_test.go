@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// sctpArrives sends one SCTP packet by raw sockets, which kernels without SCTP have, too.
+// sctpArrives sends one SCTP packet and reports whether it arrives. It uses raw sockets, so the
+// kernel need not support SCTP.
 func (g *policyLab) sctpArrives(from, to, addr string, sport, dport uint16) bool {
 	g.t.Helper()
 	open := func(ns string) (conn *net.IPConn) {
@@ -36,7 +37,8 @@ func (g *policyLab) sctpArrives(from, to, addr string, sport, dport uint16) bool
 	return err == nil
 }
 
-// kube-proxy gives the clients of an SCTP NodePort the node's address, and takes their packets there.
+// kube-proxy masquerades the clients of an SCTP NodePort with the node's address, and their packets
+// are addressed to the node. Policies must still apply to them.
 func TestSCTPDoesNotPassAsTheNode(t *testing.T) {
 	g := newPolicyLab(t)
 	pod, node := addrOf["poda"][0], "10.42.1.1"

@@ -12,7 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// policyLab is a pod of node a whose policies a test changes.
+// policyLab is a lab in which a test changes the policies of node a's pod.
 type policyLab struct {
 	*lab
 	filter *Filter
@@ -39,7 +39,7 @@ func newPolicyLab(t *testing.T) *policyLab {
 		t.Fatalf("%+v", err)
 	}
 	t.Cleanup(g.filter.Close)
-	for _, own := range []string{"10.42.1.1", "fd42:1::1"} { // as the node's own the gateway is
+	for _, own := range []string{"10.42.1.1", "fd42:1::1"} { // the gateway addresses belong to the node
 		put(t, p, "moot_addresses", netip.MustParseAddr(own).As16(), uint8(1))
 	}
 	l.in("out", "ip route add 10.42.1.0/24 via "+addrOf["a"][0], "ip route add fd42:1::/64 via "+addrOf["a"][1])
@@ -56,7 +56,7 @@ func (g *policyLab) apply(p Policies) {
 	}
 }
 
-// has gives the pod rules; 0 is none.
+// has assigns ingress and egress rules to the pod; 0 means no rules.
 func (g *policyLab) has(ingress, egress uint32) map[int]Pod {
 	pod := Pod{Ingress: ingress, Egress: egress}
 	for _, addr := range addrOf["poda"] {
@@ -108,7 +108,7 @@ func TestPoliciesLetThroughWhatTheySay(t *testing.T) {
 		ingress, egress uint32
 		allowed         map[RulePeers]uint32
 		ports           map[uint32][]PortRange
-		// Who reaches whom by TCP and by UDP.
+		// Expected reachability over TCP and UDP.
 		toPod, toOut map[string]bool
 	}{
 		{name: "none", toPod: map[string]bool{"podb tcp": true, "out udp": true}, toOut: map[string]bool{"podb tcp": true, "out udp": true}},
@@ -131,14 +131,14 @@ func TestPoliciesLetThroughWhatTheySay(t *testing.T) {
 					var from, network string
 					_, _ = fmt.Sscan(what, &from, &network)
 					if got := g.asks(from, network, addrOf["poda"][family], podPort); got != want {
-						t.Errorf("%s %s to the pod: %t, want %t", families[family], what, got, want)
+						t.Errorf("%s: from %s to the pod: got %t, want %t", families[family], what, got, want)
 					}
 				}
 				for what, want := range c.toOut {
 					var to, network string
 					_, _ = fmt.Sscan(what, &to, &network)
 					if got := g.asks("poda", network, addrOf[to][family], podPort); got != want {
-						t.Errorf("%s the pod to %s: %t, want %t", families[family], what, got, want)
+						t.Errorf("%s: from the pod to %s: got %t, want %t", families[family], what, got, want)
 					}
 				}
 			}
@@ -177,7 +177,7 @@ func (g *policyLab) conn(from, to string) func() error {
 	}
 	g.t.Cleanup(func() { _ = conn.Close() })
 	said := make([]byte, 256)
-	if _, err := conn.Read(said); err != nil { // who answers says so first
+	if _, err := conn.Read(said); err != nil { // the server sends its name first
 		g.t.Fatal(err)
 	}
 	return func() error {
@@ -229,7 +229,7 @@ func TestPoliciesChangeWithoutAGap(t *testing.T) {
 	}
 	g.apply(Policies{})
 	for _, name := range []string{"moot_peers", "moot_allowed", "moot_ports", "moot_pods"} {
-		g.apply(Policies{Allowed: map[RulePeers]uint32{{1, 1}: 1}}) // what the generation before held goes with the next
+		g.apply(Policies{Allowed: map[RulePeers]uint32{{1, 1}: 1}}) // each apply deletes the previous generation's entries
 		g.apply(Policies{})
 		g.apply(Policies{Allowed: map[RulePeers]uint32{{1, 1}: 1}})
 		g.apply(Policies{})
@@ -284,7 +284,7 @@ func TestLayoutsOfPolicies(t *testing.T) {
 		"moot_conns":      {sizeOf[connKey](), 8},
 	} {
 		if m := spec.Maps[name]; uintptr(m.KeySize) != size[0] || uintptr(m.ValueSize) != size[1] {
-			t.Errorf("%s: the programs have %d and %d bytes, the daemon %v", name, m.KeySize, m.ValueSize, size)
+			t.Errorf("%s: key and value have %d and %d bytes in the programs, %v in the daemon", name, m.KeySize, m.ValueSize, size)
 		}
 	}
 }

@@ -75,8 +75,7 @@ func (c *statsd) want(who string) {
 	}
 }
 
-// Clients that connect once and never again go on when the pod behind their
-// Service is replaced.
+// Clients that connect only once keep working when the pod behind their Service is replaced.
 func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
@@ -128,17 +127,17 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	}
 	check("10.42.0.2", "fd42::2")
 
-	// The new pod is there before the old one goes.
+	// The new pod starts before the old one is removed.
 	setBackends([]Backend{new4}, []Backend{new6})
 	disconnect(old4, old6)
 	check("10.42.0.3", "fd42::3")
 
-	// The old one goes first, and its replacement takes a while.
+	// The old pod is removed first, and its replacement takes a while.
 	setBackends(nil, nil)
 	disconnect(new4, new6)
 	disconnect()
 	check("", "")
-	// One connects meanwhile.
+	// A client connects while there is no backend.
 	four = append(four, newStatsd(t, "while nobody served", unix.AF_INET, "10.43.0.50:8125"), inPod(t, "a pod, while nobody served", "10.42.0.9", "10.43.0.50:8125"))
 	six = append(six, newStatsd(t, "IPv6, while nobody served", unix.AF_INET6, "[fd43::50]:8125"))
 	check("", "")
@@ -146,7 +145,7 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	disconnect()
 	check("10.42.0.2", "fd42::2")
 
-	// A daemon that starts while there is no backend leaves them waiting.
+	// A daemon that starts while there is no backend leaves the sockets waiting.
 	setBackends(nil, nil)
 	disconnect(old4, old6)
 	if err := b.Close(); err != nil {
@@ -158,14 +157,14 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n, err := b.Disconnect(t.Context(), waiting); n != 0 || err != nil {
-		t.Errorf("%d sockets that wait were destroyed, %v", n, err)
+		t.Errorf("%d waiting sockets were destroyed, %v", n, err)
 	}
 	check("", "")
 	setBackends([]Backend{old4}, []Backend{old6})
 	disconnect()
 	check("10.42.0.2", "fd42::2")
 
-	// While no daemon ran.
+	// The pod is replaced while no daemon is running.
 	setBackends([]Backend{new4}, []Backend{new6})
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
@@ -173,7 +172,7 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 	b = openNode(t, cfg)
 	inUse, err := b.ConnectedUDPBackends()
 	if err != nil || len(inUse) != 2 {
-		t.Fatalf("sockets go to %v, %v; want two backends", inUse, err)
+		t.Fatalf("sockets are connected to %v, %v; want two backends", inUse, err)
 	}
 	if _, err := b.Disconnect(t.Context(), inUse); err != nil {
 		t.Error(err)
@@ -185,7 +184,7 @@ func TestConnectedDatagramSocketsFollowTheirService(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n, err := b.Disconnect(t.Context(), []Target{{Addr: new4.Addr, Protocol: UDP}}); n != len(four) || err != nil {
-		t.Errorf("%d sockets of a Service that is gone were destroyed, %v; want %d", n, err, len(four))
+		t.Errorf("%d sockets of a deleted Service were destroyed, %v; want %d", n, err, len(four))
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)

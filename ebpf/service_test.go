@@ -61,7 +61,7 @@ func TestBadInputsAreRefused(t *testing.T) {
 				t.Errorf("%s: %v, want %q", what, err, c.want)
 			}
 			if n := count(t, b, "moot_services"); n != 1 {
-				t.Errorf("%s: %d frontends are served, want the other one", what, n)
+				t.Errorf("%s: %d frontends are served, want only the valid one", what, n)
 			}
 		}
 	}
@@ -77,7 +77,7 @@ func TestBadInputsAreRefused(t *testing.T) {
 		"pins elsewhere": second(Open(Config{Cgroup: cfg.Cgroup, Pins: t.TempDir(), Log: cfg.Log})),
 	} {
 		if err == nil {
-			t.Errorf("%s: taken", what)
+			t.Errorf("%s: accepted, want an error", what)
 		} else {
 			t.Logf("%s: %v", what, err)
 		}
@@ -90,22 +90,22 @@ func TestBadInputsAreRefused(t *testing.T) {
 func second[T any](_ T, err error) error { return err }
 
 func TestLoadErrorsIncludeTheVerifierLog(t *testing.T) {
-	newPins(t) // root
+	newPins(t) // skips the test without root
 	spec, err := loadSock()
 	if err != nil {
 		t.Fatal(err)
 	}
-	spec.Programs["moot_connect4"].Instructions = asm.Instructions{asm.Return()} // of nothing
+	spec.Programs["moot_connect4"].Instructions = asm.Instructions{asm.Return()} // returns without setting R0
 	coll, err := load("socket programs", spec, ebpf.CollectionOptions{})
 	if err == nil {
 		coll.Close()
-		t.Fatal("a program that returns nothing was loaded")
+		t.Fatal("a program without a return value was loaded")
 	}
 	var verifier *ebpf.VerifierError
 	if !errors.As(err, &verifier) || len(verifier.Log) == 0 {
-		t.Fatalf("%v, without the verifier's log", err)
+		t.Fatalf("the error lacks the verifier log: %v", err)
 	}
 	if !strings.Contains(err.Error(), "load socket programs: program moot_connect4") || !strings.Contains(err.Error(), "R0 !read_ok") {
-		t.Errorf("%v", err)
+		t.Errorf("the error lacks the program name or the verifier's reason: %v", err)
 	}
 }

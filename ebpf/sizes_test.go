@@ -38,7 +38,7 @@ func TestSizedMapsAreThoseOfTheSources(t *testing.T) {
 	slices.Sort(named)
 	want := slices.Sorted(slices.Values(sizedMaps[:]))
 	if !slices.Equal(named, want) {
-		t.Errorf("by the sources %v, by the list %v", named, want)
+		t.Errorf("the C sources size %v, but sizedMaps lists %v", named, want)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestPinnedMapsKeepTheirSize(t *testing.T) {
 	b := openNode(t, cfg)
 	var is affinity
 	if err := b.coll.Maps["moot_affinity"].Lookup(key, &is); err != nil || is != value {
-		t.Errorf("the entry from a map of another size: %+v, %v", is, err)
+		t.Errorf("the entry in the adopted map of a different size: %+v, %v", is, err)
 	}
 	packets, err := loadPacket()
 	if err != nil {
@@ -79,7 +79,7 @@ func TestPinnedMapsKeepTheirSize(t *testing.T) {
 	}
 	for _, name := range sizedMaps {
 		if name == "moot_conns" {
-			continue // made anew by each process
+			continue // recreated by each process
 		}
 		m, want := b.coll.Maps[name], spec.Maps[name]
 		if name == "moot_flows" {
@@ -89,7 +89,7 @@ func TestPinnedMapsKeepTheirSize(t *testing.T) {
 			want = small
 		}
 		if m.MaxEntries() != want.MaxEntries || m.MaxEntries() < 1000 {
-			t.Errorf("%s: room for %d entries, want %d", name, m.MaxEntries(), want.MaxEntries)
+			t.Errorf("%s: capacity is %d entries, want %d", name, m.MaxEntries(), want.MaxEntries)
 		}
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
@@ -124,7 +124,7 @@ func TestRecreatedMapsAreResized(t *testing.T) {
 	}
 	b := openNode(t, cfg)
 	if got := b.packets.coll.Maps["moot_flows"].MaxEntries(); got == small.MaxEntries {
-		t.Errorf("moot_flows was recreated with room for %d entries, as before", got)
+		t.Errorf("moot_flows was recreated with its old capacity of %d entries", got)
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)

@@ -40,15 +40,15 @@ func TestMapsOfAnotherLayoutAreReplacedWithoutAGap(t *testing.T) {
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
-	b = openNode(t, cfg) // a daemon that ended before it had filled them
+	b = openNode(t, cfg) // the previous daemon exited before it filled the maps
 	if _, got := connect(t, "tcp", "10.43.0.50:80"); got != "10.42.0.2" {
-		t.Errorf("before the maps are filled, opened again: %s", got)
+		t.Errorf("reopened before the maps are filled: %s", got)
 	}
 	if err := b.Resync(map[Frontend]Service{f: {Backends: []Backend{two}}}); err != nil {
 		t.Fatal(err)
 	}
 	if _, got := connect(t, "tcp", "10.43.0.50:80"); got != "10.42.0.3" {
-		t.Errorf("after: %s", got)
+		t.Errorf("after the maps are filled: %s", got)
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)

@@ -11,14 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestConnectLatency measures connect() on loopback, directly and through a
-// Service, in turns, with more and more Services beside it; and how long a change
-// of backends takes until a connect goes to the new one. It asserts no time.
+// TestConnectLatency measures connect() on loopback, alternating between direct connections and a
+// Service, with a growing number of other Services. It also measures how long a change of backends
+// takes to affect connect(). It makes no assertions about timing.
 //
 //	go test -run TestConnectLatency -v ./ebpf
 func TestConnectLatency(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a measurement")
+		t.Skip("latency measurement, skipped in short mode")
 	}
 	cfg, in := inNode(t)
 	if !in {
@@ -67,8 +67,8 @@ func TestConnectLatency(t *testing.T) {
 	}
 }
 
-// connectTime connects a UDP socket, which sends no packet: what is left is the
-// route look-up and our program.
+// connectTime measures connect() on a UDP socket. That sends no packet, so it covers only the route
+// lookup and our program.
 func connectTime(t *testing.T, to netip.AddrPort) time.Duration {
 	t.Helper()
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM, 0)

@@ -29,7 +29,7 @@ func TestClosedSocketsLeaveNoOrigin(t *testing.T) {
 	if err := b.Resync(want); err != nil {
 		t.Fatal(err)
 	}
-	mapped(t) // closed
+	mapped(t) // closes its socket
 	var open []net.Conn
 	for _, network := range []string{"tcp", "udp"} {
 		for _, addr := range []string{"10.43.0.50:80", "[fd43::50]:80"} {
@@ -40,7 +40,7 @@ func TestClosedSocketsLeaveNoOrigin(t *testing.T) {
 	direct, _ := connect(t, "tcp", four.Addr.String())
 	for left := len(open); ; left-- {
 		if n := count(t, b, "moot_origins"); n != left {
-			t.Errorf("%d ways back for %d sockets", n, left)
+			t.Errorf("got %d entries in moot_origins for %d sockets", n, left)
 		}
 		if left == 0 {
 			break
@@ -54,7 +54,7 @@ func TestClosedSocketsLeaveNoOrigin(t *testing.T) {
 	}
 }
 
-// A closed socket leaves nothing, whatever it did before.
+// A closed socket leaves no map entries, however it was used.
 func TestClosedSocketsLeaveNothing(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {
@@ -68,7 +68,7 @@ func TestClosedSocketsLeaveNothing(t *testing.T) {
 		frontend("10.43.0.50:80", TCP): {Backends: []Backend{four}}, frontend("[fd43::50]:80", TCP): {Backends: []Backend{six}},
 		frontend("10.43.0.51:80", TCP): {Backends: []Backend{deaf}}, frontend("[fd43::51]:80", TCP): {Backends: []Backend{deaf6}},
 	}
-	for i := range 40 { // each leads elsewhere
+	for i := range 40 { // each Service has a different backend
 		to := deaf
 		to.Addr = netip.AddrPortFrom(to.Addr.Addr(), uint16(1000+i)) //nolint:gosec // a port
 		want[frontend(fmt.Sprintf("10.43.1.%d:53", i), UDP)] = Service{Backends: []Backend{to}}
@@ -108,7 +108,7 @@ func TestClosedSocketsLeaveNothing(t *testing.T) {
 				}
 			}
 			if n := count(t, b, "moot_origins"); n == 0 {
-				t.Errorf("%s: no way back while the socket is open", c.name)
+				t.Errorf("%s: no reverse mapping while the socket is open", c.name)
 			}
 			if err := unix.Close(fd); err != nil {
 				t.Fatal(err)
@@ -151,7 +151,7 @@ func TestResolversDoNotPushOutConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	small := spec.Maps["moot_origins"]
-	small.MaxEntries = 2048 // which is sooner full
+	small.MaxEntries = 2048 // a small map fills sooner
 	m, err := ebpf.NewMap(small)
 	if err != nil {
 		t.Fatal(err)
@@ -233,7 +233,7 @@ func TestDatagramsOfOneSocketStayTogether(t *testing.T) {
 		}
 	}
 	if len(took) != 2 {
-		t.Errorf("40 sockets went to %v", took)
+		t.Errorf("40 sockets went to %v, want both backends", took)
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)

@@ -44,7 +44,7 @@ func inNode(t *testing.T) (Config, bool) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // this very binary
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // the test binary itself
 		cmd.Env = append(os.Environ(), inside+"="+group)
 		cmd.SysProcAttr = &syscall.SysProcAttr{
 			Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS, UseCgroupFD: true, CgroupFD: int(dir.Fd()),
@@ -96,7 +96,7 @@ func openNode(t *testing.T, cfg Config) *Balancer {
 	return b
 }
 
-// named serves its own address to each TCP connection and UDP packet.
+// named starts a server that answers each TCP connection and UDP packet with its own address.
 func named(t *testing.T, addr string) Backend {
 	t.Helper()
 	l, err := net.Listen("tcp", addr+":0") //nolint:noctx // a test
@@ -205,7 +205,7 @@ func TestSocketsReachServices(t *testing.T) {
 				t.Fatal(err)
 			}
 			if err != nil || portOf(peer) != netip.MustParseAddrPort(addr).Port() {
-				t.Errorf("%s %s: peer %+v, %v, want the Service's", network, addr, peer, err)
+				t.Errorf("%s %s: peer is %+v, %v; want the Service address", network, addr, peer, err)
 			}
 		}
 	}
@@ -253,7 +253,7 @@ func unconnected(t *testing.T, addr, network string) {
 		local.IP = net.IPv4zero
 	}
 	if network == "udp6" && strings.HasPrefix(addr, "10.") {
-		network = "udp" // a socket of both families
+		network = "udp" // a dual-stack socket
 	}
 	c, err := net.ListenUDP(network, &local)
 	if err != nil {
@@ -298,7 +298,7 @@ func TestRestartsAndChurnFailNoConnect(t *testing.T) {
 	}
 	b := openNode(t, cfg)
 	one, two := named(t, "10.42.0.2"), named(t, "10.42.0.3")
-	many := []Backend{one, two} // more than lie in the frontend
+	many := []Backend{one, two} // more than fit inline in the frontend
 	for range near {
 		many = append(many, named(t, "10.42.0.2"))
 	}
@@ -346,7 +346,7 @@ func TestRestartsAndChurnFailNoConnect(t *testing.T) {
 	if _, err := open.Write([]byte("x")); err != nil {
 		t.Errorf("the open connection: %v", err)
 	}
-	if n := count(t, b, "moot_slots"); n != len(many)-1 { // the last to be applied
+	if n := count(t, b, "moot_slots"); n != len(many)-1 { // the slots of the last backend set that was applied
 		t.Errorf("%d slots left", n)
 	}
 	if err := b.Resync(nil); err != nil {
@@ -354,7 +354,7 @@ func TestRestartsAndChurnFailNoConnect(t *testing.T) {
 	}
 	for _, name := range []string{"moot_slots", "moot_services", "moot_members", "moot_sources"} {
 		if n := count(t, b, name); n != 0 {
-			t.Errorf("%s: %d left", name, n)
+			t.Errorf("%s: %d entries left", name, n)
 		}
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
@@ -395,7 +395,7 @@ func TestAffinityOfSockets(t *testing.T) {
 	_, first := connect(t, "tcp", "10.43.0.50:80")
 	for range 30 {
 		if _, got := connect(t, "tcp", "10.43.0.50:80"); got != first {
-			t.Fatalf("%s, then %s", first, got)
+			t.Fatalf("the backend changed from %s to %s despite affinity", first, got)
 		}
 	}
 	other := two
@@ -404,7 +404,7 @@ func TestAffinityOfSockets(t *testing.T) {
 	}
 	set(other)
 	if _, got := connect(t, "tcp", "10.43.0.50:80"); got == first {
-		t.Errorf("led to a backend that is gone")
+		t.Errorf("connected to a removed backend")
 	}
 	// After the affinity expires, each connect is random. The chance of always getting the same
 	// backend is one in 2^40.
@@ -423,7 +423,7 @@ func TestAffinityOfSockets(t *testing.T) {
 			}
 			last.Seen = 0
 			if !free {
-				last.Seen = monotonic(t) + uint64(time.Minute) // by another CPU's clock
+				last.Seen = monotonic(t) + uint64(time.Minute) // as if written by another CPU's clock
 			}
 			if err := m.Put(key, last); err != nil {
 				t.Fatal(err)
@@ -432,7 +432,7 @@ func TestAffinityOfSockets(t *testing.T) {
 			got[who]++
 		}
 		if (len(got) == 2) != free {
-			t.Errorf("backends of a client, free %t: %v", free, got)
+			t.Errorf("wrong backends for one client (affinity expired: %t): %v", free, got)
 		}
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
@@ -440,7 +440,7 @@ func TestAffinityOfSockets(t *testing.T) {
 	}
 }
 
-// TestLayouts compares the daemon's side of each map with the programs'.
+// TestLayouts checks that each map's key and value sizes are the same in Go and in the programs.
 func TestLayouts(t *testing.T) {
 	spec, err := loadSock()
 	if err != nil {
@@ -458,7 +458,7 @@ func TestLayouts(t *testing.T) {
 	} {
 		m := spec.Maps[name]
 		if uintptr(m.KeySize) != size[0] || uintptr(m.ValueSize) != size[1] {
-			t.Errorf("%s: %d and %d bytes, here %v", name, m.KeySize, m.ValueSize, size)
+			t.Errorf("%s: key and value have %d and %d bytes in the programs, %v in Go", name, m.KeySize, m.ValueSize, size)
 		}
 	}
 }

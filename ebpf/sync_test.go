@@ -82,7 +82,7 @@ func TestUnchangedFrontendsAreNotWritten(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := written(t, b); got != want {
-			t.Errorf("%s of the same:\n%s\nbefore:\n%s", what, got, want)
+			t.Errorf("%s without changes modified the maps:\n%s\nbefore:\n%s", what, got, want)
 		}
 	}
 	if err := b.Close(); err != nil {
@@ -112,17 +112,17 @@ func TestUnchangedFrontendsAreNotWritten(t *testing.T) {
 			s := shop()[f]
 			change(&s)
 			if len(s.Sources) > 0 && f.Side == Inside {
-				continue // refused there
+				continue // inside frontends reject source ranges
 			}
 			if what == "who drains" && (f.Side == Inside || f.Protocol == TCP) {
-				continue // nothing there
+				continue // has no effect on these frontends
 			}
 			next := b.next
 			if err := b.Apply(map[Frontend]Service{f: s}, nil); err != nil {
 				t.Fatal(err)
 			}
 			if after := b.entries[keyOf(f)].service; after.Set == before.Set || after.ID != before.ID || b.next != next+1 {
-				t.Errorf("%s, %s changed: %+v, before %+v, %d numbers taken", f, what, after, before, b.next-next)
+				t.Errorf("%s, %s changed: got %+v, was %+v, %d set numbers used; want one write", f, what, after, before, b.next-next)
 			}
 		}
 	}
@@ -131,7 +131,7 @@ func TestUnchangedFrontendsAreNotWritten(t *testing.T) {
 	}
 	lines := func(s string) string { return strings.SplitAfter(s, "map[")[0] }
 	if got := written(t, b); lines(got) != lines(want) {
-		t.Errorf("after changes there and back:\n%s\nbefore:\n%s", got, want)
+		t.Errorf("after changing and reverting:\n%s\nbefore:\n%s", got, want)
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)
@@ -167,21 +167,21 @@ func TestHalfWrittenIsWrittenAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := b.entries[keyOf(affine)].service; got.Set == one.Set {
-		t.Error("a frontend with a member too many was left as it is")
+		t.Error("a frontend with an extra member was not rewritten")
 	}
 	if got := b.entries[keyOf(other)].service; got.Set == two.Set {
-		t.Error("a frontend with another table was left as it is")
+		t.Error("a frontend with a different table was not rewritten")
 	}
 	var flags uint8
 	if err := b.coll.Maps["moot_members"].Lookup(stray, &flags); !errors.Is(err, ebpf.ErrKeyNotExist) {
-		t.Errorf("a member that no frontend has: %v", err)
+		t.Errorf("an orphaned member was not deleted: %v", err)
 	}
 	if err := b.Resync(nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range []string{"moot_services", "moot_slots", "moot_tables", "moot_members", "moot_sources"} {
 		if n := count(t, b, name); n != 0 {
-			t.Errorf("%s: %d left", name, n)
+			t.Errorf("%s: %d entries left", name, n)
 		}
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
@@ -209,11 +209,11 @@ func TestFullMapFailsOnlySomeFrontends(t *testing.T) {
 	}
 	err = b.Apply(want, nil)
 	if err == nil || !strings.Contains(err.Error(), "the map is full: Hash(moot_slots)") || !strings.Contains(err.Error(), "1500 entries") || !strings.Contains(err.Error(), "shop/web") {
-		t.Errorf("no room: %v", err)
+		t.Errorf("wrong error for a full map: %v", err)
 	}
 	failed := strings.Count(fmt.Sprint(err), "shop/web")
 	if served := count(t, b, "moot_services"); served+failed != 400 || served*(near+1) != count(t, b, "moot_slots") || served < 200 {
-		t.Errorf("%d served with %d slots, %d errors", served, count(t, b, "moot_slots"), failed)
+		t.Errorf("%d frontends served with %d slots, %d errors", served, count(t, b, "moot_slots"), failed)
 	}
 	if err := errors.Join(b.Close(), Remove(cfg)); err != nil {
 		t.Fatal(err)
