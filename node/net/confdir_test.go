@@ -73,8 +73,8 @@ func TestChooseConflist(t *testing.T) {
 	}
 }
 
-// TestOthersConflistsStay has a container runtime that reads the directory that all
-// share.
+// TestOthersConflistsStay checks that other programs' files stay when the container runtime reads
+// the shared directory.
 func TestOthersConflistsStay(t *testing.T) {
 	shared := t.TempDir()
 	cfg := DefaultConfig()
@@ -93,11 +93,11 @@ func TestOthersConflistsStay(t *testing.T) {
 		t.Error(err)
 	}
 	if left, err := os.ReadDir(shared); err != nil || len(left) != len(names) {
-		t.Errorf("left: %v, %v", left, err)
+		t.Errorf("want all files to remain, got %v, %v", left, err)
 	}
 }
 
-// TestReserveConflist has a node start for the first time, and again.
+// TestReserveConflist covers a node's first start and a restart.
 func TestReserveConflist(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.CNIConfFile = filepath.Join(t.TempDir(), "net.d", "10-moot.conflist")
@@ -114,6 +114,6 @@ func TestReserveConflist(t *testing.T) {
 		t.Fatal(err)
 	}
 	if data, err := os.ReadFile(cfg.CNIConfFile); string(data) != "known" {
-		t.Errorf("an existing configuration became %s, %v", data, err)
+		t.Errorf("an existing configuration was changed to %s, %v", data, err)
 	}
 }

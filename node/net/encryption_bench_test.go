@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// BenchmarkPodsOfTwoNodes sends by one TCP connection, there and back, between pods of nodes
-// on one link: a megabyte at a time, and a byte.
+// BenchmarkPodsOfTwoNodes measures round trips of one megabyte and of one byte over a single TCP
+// connection. The pods are on two nodes that share a link.
 func BenchmarkPodsOfTwoNodes(b *testing.B) {
 	paths := []struct {
 		name string

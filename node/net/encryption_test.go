@@ -21,7 +21,7 @@ import (
 	"github.com/mootkube/moot/node/net/wireguard"
 )
 
-// newEncrypted is segments whose nodes encrypt.
+// newEncrypted returns segments with encryption enabled on the nodes.
 func newEncrypted(t testing.TB) *segments {
 	t.Helper()
 	s := newSegments(t, ModeAuto)
@@ -65,7 +65,7 @@ func (s *segments) members(context.Context) ([]Member, error) {
 	return out, nil
 }
 
-// settle connects until packets between all nodes are encrypted, or not.
+// settle calls connect until traffic between all nodes has the wanted protection.
 func (s *segments) settle(want protection) {
 	s.t.Helper()
 	late := time.Now().Add(30 * time.Second)
@@ -82,12 +82,13 @@ func (s *segments) settle(want protection) {
 			return
 		}
 		if time.Now().After(late) {
-			s.t.Fatalf("not all settled: %s", open)
+			s.t.Fatalf("some nodes did not converge: %s", open)
 		}
 	}
 }
 
-// sniff counts what passes the router: packets with addresses of pods, and encrypted ones.
+// sniff counts the packets that pass the router: plaintext ones with pod addresses, and encrypted
+// ones.
 func (s *segments) sniff(during func()) (plainText, secret int64) {
 	s.t.Helper()
 	var counts [2]atomic.Int64
@@ -132,7 +133,7 @@ func (s *segments) sniff(during func()) (plainText, secret int64) {
 	return counts[0].Load(), counts[1].Load()
 }
 
-// classified is whom a frame is from and to, and the UDP port that it is for.
+// classified holds a frame's source, destination and UDP destination port.
 type classified struct {
 	addresses []netip.Addr
 	port      int
@@ -173,18 +174,18 @@ func TestPodsAreReachedByEncryptedPacketsAlone(t *testing.T) {
 		s.all("encrypted")
 	})
 	if clear != 0 || secret < 1000 {
-		t.Errorf("%d packets of pods could be read, %d were encrypted", clear, secret)
+		t.Errorf("%d pod packets were plaintext, %d were encrypted", clear, secret)
 	}
-	// Somebody takes things away, and the process ends.
+	// Delete n1's routes and n3's WireGuard interface, which also ends its WireGuard process.
 	s.ip("n1", "route flush proto 77")
 	s.ip("n3", "link del %s", WireGuardLink)
 	s.connect()
 	clear, _ = s.sniff(func() { s.all("after damage") })
 	if clear != 0 {
-		t.Errorf("%d packets of pods could be read after damage", clear)
+		t.Errorf("%d pod packets were plaintext after routes and an interface were deleted", clear)
 	}
 	if left := s.ip("n1", "link"); strings.Contains(left, OverlayLink) {
-		t.Errorf("the overlay is still there:\n%s", left)
+		t.Errorf("the overlay was not removed:\n%s", left)
 	}
 }
 
@@ -214,7 +215,7 @@ func TestPodsAreReachedWhereThePortIsClosed(t *testing.T) {
 	if w := s.nodes["n1"].warnings["encryption"]; len(w) != 0 {
 		t.Errorf("warnings: %q", w)
 	}
-	// To close the port again does not make packets readable.
+	// Blocking the port again must not cause a fallback to plaintext.
 	closed(true)
 	clear, _ := s.sniff(func() {
 		s.connect()
@@ -226,23 +227,24 @@ func TestPodsAreReachedWhereThePortIsClosed(t *testing.T) {
 			return err
 		})
 		if err == nil {
-			t.Error("a pod is reached though encrypted packets are dropped")
+			t.Error("a pod is reachable although encrypted packets are dropped")
 		}
 	})
 	if clear != 0 {
-		t.Errorf("%d packets of pods could be read", clear)
+		t.Errorf("%d pod packets were plaintext", clear)
 	}
 	closed(false)
-	// Who does not want to encrypt says so, and is reached as before.
+	// A node that turns encryption off announces that, and stays reachable.
 	s.nodes["n2"].cfg.Encryption = EncryptNone
 	s.connect()
 	s.all("n2 does not encrypt")
 	if got := slices.Sorted(maps.Keys(s.nodes["n1"].Encrypted().Plain)); !slices.Equal(got, []string{"n2"}) {
-		t.Errorf("n1 sends plain packets to %v", got)
+		t.Errorf("n1 sends plaintext to %v", got)
 	}
 }
 
-// A connection from a node has its address, and not the gateway's, if it was open before.
+// A connection that a node opened before encryption started keeps working. Its source is the node's
+// address, not the gateway's.
 func TestOpenConnectionsGoOn(t *testing.T) {
 	s := newEncrypted(t)
 	s.listen("p3")
@@ -259,7 +261,7 @@ func TestOpenConnectionsGoOn(t *testing.T) {
 		t.Cleanup(func() { _ = conn.Close() })
 		go func() {
 			defer close(talk)
-			for range 2 { // the second time once packets are encrypted
+			for range 2 { // the second round runs with encryption
 				<-talk
 				_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
 				if _, err := conn.Write([]byte("x")); err != nil {
@@ -284,7 +286,8 @@ func TestOpenConnectionsGoOn(t *testing.T) {
 	<-talk
 }
 
-// A way that is narrower than the links at its ends, as by PPPoE, is found by other connections.
+// A path MTU below that of the links at both ends, as with PPPoE, is learned from other
+// connections.
 func TestNarrowWay(t *testing.T) {
 	s := newEncrypted(t)
 	s.settle(encrypted)
@@ -299,7 +302,7 @@ func TestNarrowWay(t *testing.T) {
 		if _, err := conn.Write(make([]byte, 1<<16)); err != nil {
 			return err
 		}
-		_, err = conn.Read(make([]byte, 1)) // the router has said by then what fits
+		_, err = conn.Read(make([]byte, 1)) // by then the router has reported the path MTU
 		return err
 	})
 	if err != nil {
@@ -307,7 +310,7 @@ func TestNarrowWay(t *testing.T) {
 	}
 	s.connect()
 	if link := s.ip("n1", "link show %s", WireGuardLink); !strings.Contains(link, "mtu 1340 ") {
-		t.Errorf("packets of pods do not fit: %s", link)
+		t.Errorf("the WireGuard MTU does not match the path MTU: %s", link)
 	}
 }
 

@@ -13,7 +13,7 @@ import (
 	"github.com/mootkube/moot/node/net/firewall"
 )
 
-// firewalls are the usual ones, as far as they matter here.
+// firewalls returns the relevant rules of common firewalls.
 func firewalls() map[string]string {
 	return map[string]string{
 		"Open": "true",
@@ -33,7 +33,7 @@ func firewalls() map[string]string {
 			iptables-legacy -A INPUT -i lo -j ACCEPT
 			iptables-legacy -A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 			iptables-legacy -P FORWARD DROP
-			nft 'add table ip other; delete table ip other'`, // the older kind tells nobody that it has changed
+			nft 'add table ip other; delete table ip other'`, // legacy iptables sends no change notifications
 		"Firewalld": `nft add table inet firewalld
 			nft 'add chain inet firewalld filter_INPUT { type filter hook input priority filter + 10; }'
 			nft 'add chain inet firewalld filter_FORWARD { type filter hook forward priority filter + 10; }'
@@ -58,12 +58,12 @@ func firewalls() map[string]string {
 	}
 }
 
-// load makes the rules, where this machine has the programs for them.
+// load installs the rules. It skips the test if this machine lacks the required programs.
 func load(t *testing.T, rules string) {
 	t.Helper()
 	for _, program := range []string{"iptables-nft", "iptables-legacy"} {
-		if strings.Contains(rules, program) && exec.CommandContext(t.Context(), program, "-S").Run() != nil { //nolint:gosec // one of two
-			t.Skipf("no %s here", program)
+		if strings.Contains(rules, program) && exec.CommandContext(t.Context(), program, "-S").Run() != nil { //nolint:gosec // one of two fixed names
+			t.Skipf("%s is not available", program)
 		}
 	}
 	run(t, "sh", "-ec", rules)
@@ -77,15 +77,15 @@ func TestFirewalls(t *testing.T) {
 				return
 			}
 			works, reported := startPods(t)
-			eventually(t, "an open host", works)
+			eventually(t, "connectivity without a firewall", works)
 			before := run(t, "nft", "list", "ruleset")
-			load(t, rules) // the firewall comes after the node
-			eventually(t, "pods behind the firewall", works)
+			load(t, rules) // the firewall starts after the node
+			eventually(t, "connectivity behind the firewall", works)
 			if after := run(t, "nft", "list", "ruleset"); name == "Open" && after != before {
-				t.Errorf("rules on an open host:\n%s", after)
+				t.Errorf("unexpected rules on a host without a firewall:\n%s", after)
 			}
 			if lines := reported(); len(lines) > 0 {
-				t.Errorf("warnings though all works: %q", lines)
+				t.Errorf("warnings although everything works: %q", lines)
 			}
 		})
 	}
@@ -98,7 +98,7 @@ func TestFirewallOfAnOwner(t *testing.T) {
 		return
 	}
 	works, reported := startPods(t)
-	eventually(t, "an open host", works)
+	eventually(t, "connectivity without a firewall", works)
 	owner := exec.CommandContext(t.Context(), "nft", "-i")
 	commands, err := owner.StdinPipe()
 	if err != nil {
@@ -126,10 +126,10 @@ add rule inet firewalld filter_INPUT reject with icmpx admin-prohibited
 		t.Errorf("%q does not name the chain and the fix", line)
 	}
 	if works() {
-		t.Error("this firewall blocks nothing, so this shows nothing")
+		t.Error("the firewall blocks nothing, so the test proves nothing")
 	}
 	ownerRuns("insert rule inet firewalld filter_INPUT ip saddr 10.42.0.0/16 accept\n")
-	eventually(t, "pods after the fix", works)
+	eventually(t, "connectivity after the fix", works)
 	eventually(t, "no warning", func() bool { return len(reported()) == 0 })
 }
 
@@ -159,20 +159,20 @@ func TestFirewallCleanup(t *testing.T) {
 						t.Errorf("%s: %v", o, err)
 					}
 				}
-				cfg.APIPort++ // rules for another port are ours, too
+				cfg.APIPort++ // rules for a different port must be recognized as ours too
 			}
 			found, err := firewall.Find(t.Context(), firewall.Pods{Networks: cfg.ClusterCIDRs, APIPort: cfg.APIPort - 1})
 			if err != nil || len(found) > 0 {
-				t.Errorf("still in the way: %v, %v", found, err)
+				t.Errorf("still blocked by: %v, %v", found, err)
 			}
 			if during := list(); name != "Open" && during == before {
-				t.Error("nothing was added, so this shows nothing")
+				t.Error("no rules were added, so the test proves nothing")
 			}
 			if err := firewall.Clear(t.Context()); err != nil {
 				t.Error(err)
 			}
 			if after := list(); after != before {
-				t.Errorf("left:\n%s", after)
+				t.Errorf("rules left behind:\n%s", after)
 			}
 		})
 	}

@@ -40,11 +40,11 @@ func TestPodsDoNotReachTheMembersPort(t *testing.T) {
 	}
 	for _, to := range []string{"10.1.0.1", "fd01::1"} {
 		if !reaches("p1", addr(to)) {
-			t.Fatalf("a pod does not reach %s before", to)
+			t.Fatalf("a pod cannot reach %s even before the port is blocked", to)
 		}
 	}
 	blockMemberPort()
-	blockMemberPort() // nothing to do
+	blockMemberPort() // the second call is a no-op
 	s.sh("ip netns exec %sn1 nft flush ruleset", s.id)
 	blockMemberPort()
 	s.ip("n1", "addr add 192.0.2.9/32 dev eth0")
@@ -54,6 +54,6 @@ func TestPodsDoNotReachTheMembersPort(t *testing.T) {
 		}
 	}
 	if !reaches("n1", addr("10.2.0.2")) || !reaches("p1", s.pod("p2", false)) {
-		t.Error("others do not get through any more")
+		t.Error("traffic that should be allowed is blocked")
 	}
 }

@@ -15,7 +15,8 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// newEncryptedHosts has servers on the nodes themselves, which filter reverse paths strictly.
+// newEncryptedHosts is like newEncrypted, with servers on the nodes themselves and strict reverse
+// path filters.
 func newEncryptedHosts(t *testing.T, mode Encryption) *segments {
 	t.Helper()
 	s := newEncrypted(t)
@@ -34,7 +35,7 @@ func newEncryptedHosts(t *testing.T, mode Encryption) *segments {
 	return s
 }
 
-// wantNodeTraffic talks to all addresses of n2 and n3.
+// wantNodeTraffic exchanges data with all addresses of n2 and n3 and checks the protection.
 func (s *segments) wantNodeTraffic(from string, want protection) {
 	s.t.Helper()
 	readable, _ := s.sniff(func() {
@@ -47,11 +48,11 @@ func (s *segments) wantNodeTraffic(from string, want protection) {
 		}
 	})
 	if (readable == 0) != (want == encrypted) {
-		s.t.Errorf("%d packets between %s and other nodes could be read", readable, from)
+		s.t.Errorf("%d packets between %s and other nodes were plaintext", readable, from)
 	}
 }
 
-// seenAs is the address that a server on n2 sees of a client.
+// seenAs returns the client's source address as a server on n2 sees it.
 func (s *segments) seenAs(client string, server netip.Addr) netip.Addr {
 	s.t.Helper()
 	var l stdnet.Listener
@@ -91,7 +92,7 @@ func TestPodsReachOtherNodesEncrypted(t *testing.T) {
 		}
 	}
 
-	// The rules can be saved and loaded, and come back when somebody takes them away.
+	// The rules can be saved and loaded, and are restored after they are deleted.
 	s.sh("ip netns exec %sn1 sh -ec 'rules=$(nft list ruleset); nft flush ruleset; echo \"$rules\" | nft -f -'", s.id)
 	s.sh("ip netns exec %sn2 nft flush ruleset", s.id)
 	s.ip("n1", "rule del priority %d", rulePriority)
@@ -103,7 +104,7 @@ func TestPodsReachOtherNodesEncrypted(t *testing.T) {
 	s.connect()
 	s.wantNodeTraffic("p1", plain)
 	if got := s.nodes["n2"].Encrypted().PlainHosts; len(got) != 1 || got[0] != "n1" {
-		t.Errorf("reported as encrypting only between pods: %v", got)
+		t.Errorf("nodes reported as encrypting only pod traffic: %v, want n1", got)
 	}
 	s.upgraded = ""
 	s.connect()
@@ -113,7 +114,7 @@ func TestPodsReachOtherNodesEncrypted(t *testing.T) {
 	s.wantNodeTraffic("p1", plain)
 	left := s.ip("n1", "rule") + s.ip("n1", "-6 rule") + s.sh("ip netns exec %sn1 nft list ruleset", s.id)
 	if strings.Contains(left, fmt.Sprint(nodeTable)) || strings.Contains(left, "tunnel") {
-		t.Errorf("left without encryption:\n%s", left)
+		t.Errorf("rules left behind after encryption was turned off:\n%s", left)
 	}
 }
 
@@ -121,7 +122,8 @@ func TestNodesReachEachOtherEncrypted(t *testing.T) {
 	s := newEncryptedHosts(t, EncryptAll)
 	s.wantNodeTraffic("n1", encrypted)
 
-	// A datagram that fits the link but not the device must not shrink the device's MTU.
+	// A datagram that fits the link but not the WireGuard interface must not lower that interface's
+	// MTU.
 	err := s.in("n1", func() error {
 		fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
@@ -143,7 +145,7 @@ func TestNodesReachEachOtherEncrypted(t *testing.T) {
 		t.Errorf("the MTU changed: %s", link)
 	}
 
-	// A machine that has booted, and whose daemon has not started, still reaches the others.
+	// After a reboot, a machine reaches the others even before its daemon starts.
 	cfg := s.nodes["n1"].cfg
 	cfg.CNIConfFile = t.TempDir() + "/none"
 	if err := s.in("n1", func() error { return Cleanup(t.Context(), cfg) }); err != nil {
@@ -152,7 +154,8 @@ func TestNodesReachEachOtherEncrypted(t *testing.T) {
 	s.wantNodeTraffic("n1", plain)
 }
 
-// Such as an NFS mount from before the daemon started, when the kernel tracked no connections.
+// Connections between hosts keep working, such as an NFS mount from before the daemon started, when
+// the kernel did not track connections.
 func TestOpenConnectionsOfHostsGoOn(t *testing.T) {
 	s := newEncrypted(t)
 	s.listen("n2")
@@ -178,7 +181,7 @@ func TestOpenConnectionsOfHostsGoOn(t *testing.T) {
 	}
 }
 
-// n2 is behind a router that lets in only answers, and changes ports as well as addresses.
+// n2 is behind a NAT router that admits only replies and rewrites both addresses and ports.
 func TestNodeBehindNAT(t *testing.T) {
 	s := newEncrypted(t)
 	for _, p := range []string{"p1", "p2", "p3"} {

@@ -38,7 +38,7 @@ func direct(self string) planner {
 
 func TestNetworksOf(t *testing.T) {
 	peers := []peer{
-		testPeer("young", 1, "10.0.0.3", "10.42.1.0/24"), // clashes with the older n2
+		testPeer("young", 1, "10.0.0.3", "10.42.1.0/24"), // conflicts with the older n2
 		testPeer("n1", 5, "fd00::1", "10.42.0.0/24", "fd42::/64"),
 		testPeer("n2", 4, "", "10.42.1.0/24"), // no address yet
 	}
@@ -62,8 +62,8 @@ func TestPlanRoutes(t *testing.T) {
 		testPeer("n2", 4, "10.0.0.2", "10.42.1.0/24"),
 		testPeer("n3", 3, "", "10.42.2.0/24"),           // no address yet
 		testPeer("n4", 2, "10.0.0.4"),                   // no network yet
-		testPeer("n5", 1, "10.0.0.5", "10.42.1.0/24"),   // clashes with the older n2
-		testPeer("n6", 1, "10.0.0.6", "10.42.0.128/25"), // clashes with n1
+		testPeer("n5", 1, "10.0.0.5", "10.42.1.0/24"),   // conflicts with the older n2
+		testPeer("n6", 1, "10.0.0.6", "10.42.0.128/25"), // conflicts with n1
 		testPeer("n7", 1, "fd00::7", "10.42.7.0/24"),    // wrong family
 	}
 	want := map[netip.Prefix]hop{cidr("10.42.1.0/24"): {via: addr("10.0.0.2")}}
@@ -80,7 +80,7 @@ func TestPlanRoutes(t *testing.T) {
 			{cidr("10.42.1.0/24"), "n2", "n5"}, {cidr("10.42.0.128/25"), "n1", "n6"},
 		}
 		if !reflect.DeepEqual(plan.conflicts, wantClashes) {
-			t.Fatalf("clashes %v, want %v", plan.conflicts, wantClashes)
+			t.Fatalf("conflicts %v, want %v", plan.conflicts, wantClashes)
 		}
 	}
 	// In a conflict, the younger node loses the network.
@@ -105,11 +105,11 @@ func TestDiffRoutes(t *testing.T) {
 		t.Fatalf("set %v, remove %v", set, remove)
 	}
 	if set, remove := diffRoutes(want, want); len(set) != 0 || len(remove) != 0 {
-		t.Fatalf("nothing to do, but set %v, remove %v", set, remove)
+		t.Fatalf("want no changes, got set %v, remove %v", set, remove)
 	}
 }
 
-// Some clouds know their machines by external addresses alone.
+// Some clouds give their machines only external addresses.
 func TestPeerOfACloud(t *testing.T) {
 	node := &corev1.Node{
 		ObjectMeta: metav1.ObjectMeta{Name: "n1", Annotations: map[string]string{cloudproviderapi.AnnotationAlphaProvidedIPAddr: "203.0.113.1,2001:db8::1"}},
@@ -130,7 +130,7 @@ func TestPeerOfACloud(t *testing.T) {
 	moved := node.DeepCopy()
 	moved.Annotations[cloudproviderapi.AnnotationAlphaProvidedIPAddr] = "203.0.113.2"
 	if !nodeChanged(node, moved) {
-		t.Error("a new address counts as no change")
+		t.Error("a new address is not detected as a change")
 	}
 }
 
@@ -149,7 +149,7 @@ func TestPeerOf(t *testing.T) {
 	}
 	slim, err := trimNode(node.DeepCopy())
 	if err != nil || !reflect.DeepEqual(peerOf(slim.(*corev1.Node)), p) {
-		t.Fatalf("the cached node says something else: %+v, %v", slim, err)
+		t.Fatalf("the trimmed Node yields a different peer: %+v, %v", slim, err)
 	}
 	if nodeChanged(node, slim) {
 		t.Error("dropping unused fields counts as a change")
@@ -157,7 +157,7 @@ func TestPeerOf(t *testing.T) {
 	other := node.DeepCopy()
 	other.Status.Addresses[1].Address = "10.0.0.2"
 	if !nodeChanged(node, other) {
-		t.Error("a new address counts as no change")
+		t.Error("a new address is not detected as a change")
 	}
 }
 
@@ -209,7 +209,7 @@ func TestReplaceFile(t *testing.T) {
 	if err := replaceFile(path, []byte("two")); err != nil {
 		t.Fatal(err)
 	}
-	for renamed := false; !renamed; { // what containerd waits for
+	for renamed := false; !renamed; { // containerd waits for a rename
 		select {
 		case event := <-watcher.Events:
 			if event.Has(fsnotify.Write) {

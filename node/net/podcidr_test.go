@@ -20,19 +20,19 @@ func TestSubnetOf(t *testing.T) {
 		{"10.42.0.0/16", 0, "10.42.0.0/24"},
 		{"10.42.0.0/16", 255, "10.42.255.0/24"},
 		{"10.0.0.0/8", 258, "10.1.2.0/24"},
-		{"172.16.128.0/17", 130, "172.17.2.0/24"}, // carries; such a number is not asked for
+		{"172.16.128.0/17", 130, "172.17.2.0/24"}, // carries over; callers never pass such an index
 		{"10.42.3.0/24", 0, "10.42.3.0/24"},
 		{"fd42::/48", 0, "fd42::/64"},
 		{"fd42::/48", 65535, "fd42:0:0:ffff::/64"},
 		{"fd42:0:0:ff00::/56", 255, "fd42:0:0:ffff::/64"},
 	} {
 		if got := subnetOf(cidr(c.cluster), c.n); got != cidr(c.want) {
-			t.Errorf("part %d of %s is %s, want %s", c.n, c.cluster, got, c.want)
+			t.Errorf("subnet %d of %s is %s, want %s", c.n, c.cluster, got, c.want)
 		}
 	}
 	for cluster, want := range map[string]int{"10.42.0.0/16": 256, "10.42.0.0/22": 4, "fd42::/48": 65536, "fd00::/8": 65536, "fd42::/64": 1} {
 		if got := subnetCount(cidr(cluster)); got != want {
-			t.Errorf("%s has %d parts, want %d", cluster, got, want)
+			t.Errorf("%s has %d subnets, want %d", cluster, got, want)
 		}
 	}
 }
@@ -62,7 +62,7 @@ func TestChoosePodCIDRs(t *testing.T) {
 			rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
 			want, full := choosePodCIDRs("self", c.number, []netip.Prefix{v4, v6}, peers)
 			if !slices.Equal(text(want), c.want) || len(full) != c.full {
-				t.Fatalf("%s: claims %v, full %v, want %v", name, want, full, c.want)
+				t.Fatalf("%s: picked %v, full %v; want %v", name, want, full, c.want)
 			}
 		}
 	}
@@ -71,7 +71,7 @@ func TestChoosePodCIDRs(t *testing.T) {
 // Nodes join on two sides of a partition, which then heals. Each ends with a separate network, and
 // only nodes that conflicted with an older one have changed.
 func TestPodCIDRConflictsAreResolved(t *testing.T) {
-	cluster := []netip.Prefix{cidr("10.42.0.0/21")} // eight parts
+	cluster := []netip.Prefix{cidr("10.42.0.0/21")} // eight subnets
 	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		number := map[string]int{}
@@ -82,7 +82,7 @@ func TestPodCIDRConflictsAreResolved(t *testing.T) {
 				for _, i := range r.Perm(len(nodes)) {
 					want, full := choosePodCIDRs(nodes[i].name, number[nodes[i].name], cluster, nodes)
 					if len(full) > 0 {
-						t.Fatalf("seed %d: no part left for %s", seed, nodes[i].name)
+						t.Fatalf("seed %d: no subnet left for %s", seed, nodes[i].name)
 					}
 					if !slices.Equal(want, nodes[i].podCIDRs) {
 						nodes[i].podCIDRs, changed = want, true
@@ -92,7 +92,7 @@ func TestPodCIDRConflictsAreResolved(t *testing.T) {
 					return
 				}
 				if round > 8 {
-					t.Fatalf("seed %d: no end: %v", seed, nodes)
+					t.Fatalf("seed %d: did not converge: %v", seed, nodes)
 				}
 			}
 		}
@@ -112,12 +112,12 @@ func TestPodCIDRConflictsAreResolved(t *testing.T) {
 		owner := map[netip.Prefix]string{}
 		for _, p := range all {
 			if other, taken := owner[p.podCIDRs[0]]; taken {
-				t.Fatalf("seed %d: %s and %s have %s", seed, p.name, other, p.podCIDRs[0])
+				t.Fatalf("seed %d: %s and %s both have %s", seed, p.name, other, p.podCIDRs[0])
 			}
 			owner[p.podCIDRs[0]] = p.name
 		}
 		for _, p := range byAge(all) {
-			first := true // nobody older had it
+			first := true // no older node had this subnet
 			for _, o := range byAge(all) {
 				if o.name == p.name {
 					break
@@ -125,7 +125,7 @@ func TestPodCIDRConflictsAreResolved(t *testing.T) {
 				first = first && before[o.name] != before[p.name]
 			}
 			if first != (p.podCIDRs[0] == before[p.name]) {
-				t.Fatalf("seed %d: %s had %s, the first of its side: %v, and has %s", seed, p.name, before[p.name], first, p.podCIDRs[0])
+				t.Fatalf("seed %d: %s had %s (oldest node with it: %v) and ends with %s", seed, p.name, before[p.name], first, p.podCIDRs[0])
 			}
 		}
 	}
@@ -159,6 +159,6 @@ func TestStalePodsOf(t *testing.T) {
 		got = append(got, p.Name)
 	}
 	if want := []string{"z", "a", "b"}; !slices.Equal(got, want) {
-		t.Fatalf("strays %v, want %v", got, want)
+		t.Fatalf("stale pods %v, want %v", got, want)
 	}
 }

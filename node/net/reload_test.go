@@ -41,7 +41,7 @@ func isolated(t *testing.T) bool {
 	if _, err := exec.LookPath("nft"); err != nil {
 		t.Skip(err)
 	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v") //nolint:gosec // this very binary
+	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v") //nolint:gosec // the test binary itself
 	cmd.Env = append(os.Environ(), inside+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 	out, err := cmd.CombinedOutput()
@@ -69,7 +69,7 @@ func eventually(t *testing.T, what string, holds func() bool) {
 	defer tick.Stop()
 	for !holds() {
 		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within 30 s\n%s", what, run(t, "nft", "list", "ruleset"))
+			t.Fatalf("%s: timed out after 30 s\n%s", what, run(t, "nft", "list", "ruleset"))
 		}
 		<-tick.C
 	}
@@ -130,7 +130,7 @@ func startPod(t *testing.T, container string, ip netip.Addr) func(func() error) 
 	thread, moved, done := make(chan int), make(chan struct{}), make(chan error)
 	gateway := addr("10.42.0.1")
 	go func() {
-		runtime.LockOSThread() // and never unlocked
+		runtime.LockOSThread() // never unlocked
 		err := unix.Unshare(unix.CLONE_NEWNET)
 		thread <- unix.Gettid()
 		<-moved
@@ -168,7 +168,7 @@ func startPod(t *testing.T, container string, ip netip.Addr) func(func() error) 
 	return func(f func() error) error {
 		done := make(chan error)
 		go func() {
-			runtime.LockOSThread() // and never unlocked
+			runtime.LockOSThread() // never unlocked
 			err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET)
 			if err == nil {
 				err = f()
@@ -226,13 +226,14 @@ func TestFirewallReload(t *testing.T) {
 	cache := t.TempDir()
 	pod := addr("10.42.0.7")
 	startPod(t, "web", pod)
-	// The keys are spelled as containerd does. A pod that is gone has left its cache entry.
+	// The keys are spelled as containerd spells them. A deleted pod has left its cache entry
+	// behind.
 	ports := []map[string]any{{"HostPort": 8080, "ContainerPort": 80, "Protocol": "TCP", "HostIP": ""}}
 	note(t, cache, "web", pod, map[string]any{"portMappings": ports})
 	note(t, cache, "gone", addr("10.42.0.8"), map[string]any{"portMappings": ports})
 	startNode(t, func(c *Config) { c.CNICacheDir = cache })
 	open := func() bool { return answers("192.0.2.10:8080") && answers("127.0.0.1:8080") }
-	eventually(t, "host port of a pod from before the agent", open)
+	eventually(t, "host port of a pod that started before the agent", open)
 	before := run(t, "nft", "list", "ruleset")
 	if !strings.Contains(before, "masquerade") || !strings.Contains(before, "guard") || strings.Contains(before, "10.42.0.8") {
 		t.Fatalf("rules:\n%s", before)
@@ -247,7 +248,7 @@ func TestFirewallReload(t *testing.T) {
 		begin := time.Now()
 		run(t, "nft", reload)
 		eventually(t, reload, func() bool { return run(t, "nft", "list", "ruleset") == before })
-		t.Logf("%s: all rules back after %v", reload, time.Since(begin).Round(time.Millisecond))
+		t.Logf("%s: all rules restored after %v", reload, time.Since(begin).Round(time.Millisecond))
 		eventually(t, "host port after "+reload, open)
 	}
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// inNamespace runs the rest of the test in a network namespace of its own, with
-// an uplink eth0 at 10.0.0.1/24.
+// inNamespace runs the rest of the test in a new network namespace with an uplink eth0 at
+// 10.0.0.1/24.
 func inNamespace(t *testing.T) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -54,7 +54,7 @@ func TestRoutesInKernel(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := map[netip.Prefix]hop{cidr("10.42.1.0/24"): {via: addr("10.0.0.2")}, cidr("10.42.2.0/24"): {via: addr("10.0.0.3")}}
-	for range 2 { // the second time there is nothing to do
+	for range 2 { // the second round is a no-op
 		if err := syncRoutes(mainTable, routePlan{routes: want}, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -80,7 +80,7 @@ func TestRoutesInKernel(t *testing.T) {
 	}
 	left, err := netlink.RouteList(nil, netlink.FAMILY_V4)
 	if err != nil || !slices.ContainsFunc(left, func(r netlink.Route) bool { return r.Dst != nil && r.Dst.String() == "192.0.2.0/24" }) {
-		t.Errorf("another's route is gone: %v, %v", left, err)
+		t.Errorf("another program's route was removed: %v, %v", left, err)
 	}
 }
 
@@ -135,7 +135,7 @@ func TestGatewayInKernel(t *testing.T) {
 		return strings.TrimSpace(string(value))
 	}
 	if err := host.Forward(true); err != nil || ra() != "2" {
-		t.Fatalf("IPv6 forwarding: %v, routers' word is taken: %s, want 2", err, ra())
+		t.Fatalf("IPv6 forwarding: %v; accept_ra is %s, want 2", err, ra())
 	}
 	if mtu, err := mtuOf(addr("10.0.0.1")); err != nil || mtu != 1400 {
 		t.Fatalf("mtu %d, %v, want 1400", mtu, err)

@@ -21,15 +21,15 @@ import (
 	"github.com/mootkube/moot/node/net/host"
 )
 
-// segments is three nodes with a pod each: n1 and n3 on one link, n2 behind a
-// router that knows no pods.
+// segments is three nodes with one pod each. n1 and n3 share a link; n2 is behind a router that has
+// no routes to pods.
 type segments struct {
 	t     testing.TB
 	id    string
 	mode  Mode
 	peers []peer
 	nodes map[string]*Agent
-	runs  map[string]string // directories that some have as /run
+	runs  map[string]string // the /run directories of nodes that have a separate one
 
 	hampered bool   // not all nodes can encrypt
 	upgraded string // a node that encrypts only between pods
@@ -38,7 +38,7 @@ type segments struct {
 func newSegments(t testing.TB, mode Mode) *segments {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes network namespaces")
+		t.Skip("needs root to create network namespaces")
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
 		t.Skip(err)
@@ -86,7 +86,7 @@ func (s *segments) node(name, ip4, ip6 string, number int, bridged bool) {
 	a := &Agent{cfg: cfg, lastPaths: map[netip.Addr]nodePath{}}
 	a.encryptor = newEncryptor(&a.cfg)
 	s.nodes[name] = a
-	// Its pod, as the plugin would make it, from before there was an overlay.
+	// The node's pod, set up as the plugin would have done before the overlay existed.
 	pod := "p" + name[1:]
 	s.ip(name, "link add pod type veth peer name eth0 netns %s%s", s.id, pod)
 	s.ip(name, "link set pod up")
@@ -105,7 +105,7 @@ func (s *segments) node(name, ip4, ip6 string, number int, bridged bool) {
 	}
 }
 
-// pod is the address of a pod.
+// pod returns the address of a pod.
 func (s *segments) pod(name string, v6 bool) netip.Addr {
 	number := int(name[1] - '0')
 	cluster := cidr("10.42.0.0/16")
@@ -134,7 +134,7 @@ func (s *segments) ip(ns, format string, args ...any) string {
 func (s *segments) in(ns string, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // and never unlocked
+		runtime.LockOSThread() // never unlocked
 		fd, err := os.Open("/run/netns/" + s.id + ns)
 		if err != nil {
 			done <- err
@@ -158,7 +158,7 @@ func (s *segments) in(ns string, f func() error) error {
 	return <-done
 }
 
-// connect lets every node do what an agent does about routes.
+// connect syncs the routes on every node, as its agent would.
 func (s *segments) connect() {
 	s.t.Helper()
 	for name, a := range s.nodes {
@@ -186,8 +186,7 @@ func (s *segments) connect() {
 	}
 }
 
-// listen serves in a namespace until the test ends: TCP gives back all it gets,
-// UDP each packet.
+// listen runs TCP and UDP echo servers in a namespace until the test ends.
 func (s *segments) listen(ns string) {
 	s.t.Helper()
 	err := s.in(ns, func() error {
@@ -226,7 +225,7 @@ func (s *segments) listen(ns string) {
 	}
 }
 
-// exchange sends much by TCP and a packet larger than any link by UDP.
+// exchange sends bulk data over TCP, and a UDP datagram larger than any link's MTU.
 func (s *segments) exchange(from string, to netip.Addr) error {
 	target := netip.AddrPortFrom(to, 7).String()
 	return s.in(from, func() error {
@@ -257,7 +256,7 @@ func (s *segments) exchange(from string, to netip.Addr) error {
 		}
 		defer func() { _ = u.Close() }()
 		buf := make([]byte, 8000)
-		for ctx.Err() == nil { // the first may tell the kernel what fits
+		for ctx.Err() == nil { // the first datagram may only trigger path MTU discovery
 			_ = u.SetDeadline(time.Now().Add(time.Second))
 			if _, err = u.Write(buf[:6000]); err == nil {
 				if _, err = u.Read(buf); err == nil {
@@ -280,7 +279,7 @@ func (s *segments) all(label string) {
 			}
 		}
 	}
-	// From a node itself, host-network pods for example.
+	// Traffic from the node itself, for example from host-network pods.
 	for _, v6 := range []bool{false, true} {
 		if err := s.exchange("n1", s.pod("p2", v6)); err != nil {
 			s.t.Fatalf("%s: n1 to p2 (IPv6 %v): %v", label, v6, err)
@@ -300,11 +299,11 @@ func TestSegments(t *testing.T) {
 				s.listen(p)
 			}
 			s.connect()
-			s.connect() // nothing to do
+			s.connect() // the second call is a no-op
 			s.all("at first")
 			onLink := !strings.Contains(s.ip("n1", "route get 10.42.2.2"), OverlayLink)
 			if onLink != (mode == ModeAuto) || !strings.Contains(s.ip("n1", "route get 10.42.1.2"), OverlayLink) {
-				t.Errorf("ways of n1:\n%s", s.dump("n1"))
+				t.Errorf("wrong routes on n1:\n%s", s.dump("n1"))
 			}
 			// Node 2 gets another address.
 			s.ip("n2", "addr del 10.2.0.2/24 dev eth0")
@@ -316,7 +315,7 @@ func TestSegments(t *testing.T) {
 			if fdb := s.sh("ip netns exec %sn1 bridge fdb show dev %s", s.id, OverlayLink); strings.Contains(fdb, "10.2.0.2 ") || !strings.Contains(fdb, "10.2.0.9 ") {
 				t.Errorf("forwarding entries of n1:\n%s", fdb)
 			}
-			// Somebody removes entries.
+			// Another program deletes entries.
 			s.ip("n1", "neigh flush dev %s", OverlayLink)
 			s.ip("n1", "link set %s mtu 1300", OverlayLink)
 			s.ip("n3", "link del %s", OverlayLink)
@@ -339,8 +338,7 @@ func TestSegments(t *testing.T) {
 	}
 }
 
-// TestOverlayFilter sends a packet into the overlay from a member's address and
-// from a stranger's.
+// TestOverlayFilter sends packets into the overlay from a member's address and from a non-member's.
 func TestOverlayFilter(t *testing.T) {
 	s := newSegments(t, ModeAuto)
 	s.connect()
@@ -361,7 +359,7 @@ func TestOverlayFilter(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// Packets on one path keep their order, so an accepted packet of the stranger would arrive
+	// Packets on one path keep their order, so an accepted packet from the non-member would arrive
 	// before the member's.
 	for i := range 5 {
 		send("10.1.0.77", "stranger")
@@ -376,14 +374,14 @@ func TestOverlayFilter(t *testing.T) {
 		}
 	}
 	if rules := s.sh("ip netns exec %sn2 nft list table inet %s", s.id, overlayFilterTable); !strings.Contains(rules, "packets 5 ") {
-		t.Errorf("strangers' packets are not counted:\n%s", rules)
+		t.Errorf("packets from non-members are not counted:\n%s", rules)
 	}
-	// If somebody removes the filter's rules, the next sync restores them.
+	// If the filter's rules are deleted, the next sync restores them.
 	for _, what := range []string{"ruleset", "table inet " + overlayFilterTable} {
 		s.sh("ip netns exec %sn2 nft flush %s", s.id, what)
 		s.connect()
 		if rules := s.sh("ip netns exec %sn2 nft list ruleset", s.id); strings.Count(rules, "drop") != 2 {
-			t.Errorf("no guard after a flush of %s:\n%s", what, rules)
+			t.Errorf("the filter was not restored after a flush of %s:\n%s", what, rules)
 		}
 	}
 }
@@ -417,7 +415,7 @@ func TestOverlayAcceptsAsymmetricPaths(t *testing.T) {
 	}
 }
 
-// datagrams is what comes to port 9 of a namespace.
+// datagrams returns the datagrams that arrive on port 9 in a namespace.
 func (s *segments) datagrams(ns string) <-chan string {
 	s.t.Helper()
 	got := make(chan string, 16)
@@ -445,8 +443,8 @@ func (s *segments) datagrams(ns string) <-chan string {
 	return got
 }
 
-// overlayPacket is what a VXLAN device would send: the header, and an Ethernet
-// frame with a UDP packet to port 9.
+// overlayPacket builds what a VXLAN interface would send: the VXLAN header and an Ethernet frame
+// with a UDP packet to port 9.
 func overlayPacket(mac [6]byte, from, to netip.Addr, text string) []byte {
 	udp := append([]byte{0, 9, 0, 9, 0, byte(8 + len(text)), 0, 0}, text...)
 	ip := []byte{0x45, 0, 0, byte(20 + len(udp)), 0, 0, 0, 0, 64, 17, 0, 0}
@@ -469,7 +467,7 @@ func TestPathOverTunnel(t *testing.T) {
 		t.Errorf("on the link: %v, %v", w, known)
 	}
 	if _, known := lookUpPath(addr("192.0.2.1")); known {
-		t.Error("an address without a route has a known way")
+		t.Error("an address without a route has a known path")
 	}
 	tun := &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "tun0"}, Mode: netlink.TUNTAP_MODE_TUN}
 	if err := netlink.LinkAdd(tun); err != nil {

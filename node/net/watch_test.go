@@ -27,7 +27,7 @@ func TestWatchRoutes(t *testing.T) {
 	}()
 	deadline := time.After(10 * time.Second)
 	for heard := false; !heard; {
-		for _, want := range [][]netip.Addr{gateway, nil} { // set, then taken
+		for _, want := range [][]netip.Addr{gateway, nil} { // added, then removed
 			if err := setGateway(cluster, want); err != nil {
 				t.Fatal(err)
 			}
@@ -35,7 +35,7 @@ func TestWatchRoutes(t *testing.T) {
 		select {
 		case <-pokes:
 			heard = true
-		case <-time.After(50 * time.Millisecond): // it may not listen yet
+		case <-time.After(50 * time.Millisecond): // the watcher may not have subscribed yet
 		case <-deadline:
 			t.Fatal("no notification")
 		}

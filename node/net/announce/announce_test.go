@@ -51,18 +51,18 @@ func TestNodeSaysWhatIsAnnounced(t *testing.T) {
 		}
 	}
 	stop := start("192.0.2.48/31", "1")
-	await("a pool", map[string]string{loadbalancer.PoolAnnotation: "192.0.2.48-192.0.2.49", ReadyAnnotation: "1"})
+	await("with a pool", map[string]string{loadbalancer.PoolAnnotation: "192.0.2.48-192.0.2.49", ReadyAnnotation: "1"})
 	if _, err := client.CoreV1().Nodes().Update(t.Context(), &corev1.Node{ObjectMeta: metav1.ObjectMeta{
 		Name: "n1", Annotations: map[string]string{"other": "stays"},
 	}}, metav1.UpdateOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	await("the Node was registered anew", map[string]string{loadbalancer.PoolAnnotation: "192.0.2.48-192.0.2.49", ReadyAnnotation: "1"})
+	await("after the Node was registered again", map[string]string{loadbalancer.PoolAnnotation: "192.0.2.48-192.0.2.49", ReadyAnnotation: "1"})
 	stop()
 	stop = start("192.0.2.50", "2")
-	await("another pool, and another daemon", map[string]string{loadbalancer.PoolAnnotation: "192.0.2.50", ReadyAnnotation: "2"})
+	await("with a different pool and daemon", map[string]string{loadbalancer.PoolAnnotation: "192.0.2.50", ReadyAnnotation: "2"})
 	stop()
 	stop = start("", "3")
-	await("no pool any more", map[string]string{})
+	await("after the pool was removed", map[string]string{})
 	stop()
 }

@@ -22,7 +22,7 @@ func pool(t testing.TB, text string) loadbalancer.Pool {
 	return p
 }
 
-// service has addresses that the leader gave it.
+// service returns a Service with addresses assigned by the leader.
 func service(name string, addresses ...string) *corev1.Service {
 	s := &corev1.Service{
 		ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Name: name, ManagedFields: []metav1.ManagedFieldsEntry{
@@ -41,7 +41,7 @@ func local(s *corev1.Service) *corev1.Service {
 	return s
 }
 
-// node announces a pool. Its daemon has the start time 1.
+// node returns a Node that announces a pool. Its daemon's start time is 1.
 func node(name, pool string) *corev1.Node {
 	return &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Annotations: map[string]string{
 		ReadyAnnotation: "1", loadbalancer.PoolAnnotation: pool,
@@ -60,7 +60,7 @@ func TestChoose(t *testing.T) {
 		services []*corev1.Service
 		alive    string // members as name/start time
 		pods     string // service/node
-		want     string // who could announce 192.0.2.50
+		want     string // the candidates to announce 192.0.2.50
 	}{
 		"with the address in their pool": {[]*corev1.Service{service("a", "192.0.2.50")}, "n1/1 n2/1 n3/1 n4/1 n5/1", "", "n1 n2 n5"},
 		"that are alive":                 {[]*corev1.Service{service("a", "192.0.2.50")}, "n1/1 n3/1", "", "n1"},
@@ -92,7 +92,7 @@ func TestChoose(t *testing.T) {
 			}
 			got := choose(c, pool(t, all))
 			if len(got) > 1 || got[netip.MustParseAddr("192.0.2.50")].from != test.want {
-				t.Errorf("chosen from %v, want %q", got, test.want)
+				t.Errorf("candidates are %v, want %q", got, test.want)
 			}
 		})
 	}

@@ -41,7 +41,7 @@ func (n *neighbour) do(t *testing.T, f func() error) {
 	}
 }
 
-// plug makes a link eth0 between the test's namespace and a new neighbour's.
+// plug creates a link eth0 between the test's namespace and that of a new neighbour.
 func plug(t *testing.T) *neighbour {
 	t.Helper()
 	n := &neighbour{}
@@ -118,7 +118,7 @@ func (n *neighbour) await(t *testing.T, what string, a netip.Addr, at net.Hardwa
 	}
 }
 
-// ask has the neighbour send something to the address.
+// ask makes the neighbour send a packet to the address.
 func (n *neighbour) ask(t *testing.T, a netip.Addr) {
 	t.Helper()
 	n.do(t, func() error {
@@ -138,8 +138,8 @@ func TestNeighboursFindAddresses(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	if os.Getenv(inside) == "" { // all threads are to be in the namespace
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // this very binary
+	if os.Getenv(inside) == "" { // all threads must be in the namespace
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // the test binary itself
 		cmd.Env = append(os.Environ(), inside+"=1")
 		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 		if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "--- PASS") {
@@ -151,7 +151,7 @@ func TestNeighboursFindAddresses(t *testing.T) {
 	addresses := []netip.Addr{netip.MustParseAddr("192.0.2.50"), netip.MustParseAddr("2001:db8::50")}
 	l := newLinks(slog.New(slog.DiscardHandler), pool(t, "192.0.2.50,2001:db8::50"))
 	open := func(l *links) func() error {
-		return func() error { // the link's own address needs a moment
+		return func() error { // the interface's own address takes a moment to appear
 			return wait.PollUntilContextTimeout(t.Context(), 50*time.Millisecond, 20*time.Second, true, func(context.Context) (bool, error) {
 				l.follow([]string{"eth0"})
 				return len(l.devices) == 2, nil
@@ -170,9 +170,9 @@ func TestNeighboursFindAddresses(t *testing.T) {
 	l.answer(addresses)
 	for _, a := range addresses {
 		n.ask(t, a)
-		n.await(t, "asked", a, own.HardwareAddr, netlink.NUD_REACHABLE)
+		n.await(t, "first request", a, own.HardwareAddr, netlink.NUD_REACHABLE)
 
-		// From time to time clients ask again, at the address itself.
+		// Clients periodically verify the entry with a unicast request.
 		e, err := n.entry(a)
 		if err != nil {
 			t.Fatal(err)
@@ -181,7 +181,7 @@ func TestNeighboursFindAddresses(t *testing.T) {
 		if err := n.handle.NeighSet(&e); err != nil {
 			t.Fatal(err)
 		}
-		n.await(t, "asked again", a, own.HardwareAddr, netlink.NUD_REACHABLE)
+		n.await(t, "unicast probe", a, own.HardwareAddr, netlink.NUD_REACHABLE)
 
 		e.State, e.HardwareAddr = netlink.NUD_REACHABLE, elsewhere
 		if err := n.handle.NeighSet(&e); err != nil {
@@ -190,7 +190,7 @@ func TestNeighboursFindAddresses(t *testing.T) {
 	}
 	l.announce(addresses)
 	for _, a := range addresses {
-		n.await(t, "announced", a, own.HardwareAddr, netlink.NUD_REACHABLE|netlink.NUD_STALE)
+		n.await(t, "after the announcement", a, own.HardwareAddr, netlink.NUD_REACHABLE|netlink.NUD_STALE)
 	}
 
 	other := newLinks(slog.New(slog.DiscardHandler), pool(t, "192.0.2.50,2001:db8::50"))
@@ -199,7 +199,7 @@ func TestNeighboursFindAddresses(t *testing.T) {
 		other.announce([]netip.Addr{a})
 		for heard, deadline := (netip.Addr{}), time.After(20*time.Second); heard != a; {
 			select {
-			case heard = <-l.heard: // ARP says each twice
+			case heard = <-l.heard: // ARP announces each address twice
 			case <-deadline:
 				t.Fatalf("did not notice that another machine announces %s", a)
 			}
@@ -218,6 +218,6 @@ func TestNeighboursFindAddresses(t *testing.T) {
 			t.Fatal(err)
 		}
 		n.ask(t, a)
-		n.await(t, "gone", a, nil, netlink.NUD_FAILED)
+		n.await(t, "after removal", a, nil, netlink.NUD_FAILED)
 	}
 }

@@ -27,7 +27,7 @@ func TestReadHost(t *testing.T) {
 	}
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // never unlocked: the namespace goes with the thread
+		runtime.LockOSThread() // never unlocked: the namespace ends with the thread
 		done <- func() error {
 			if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 				return err
@@ -100,8 +100,8 @@ func TestRecreatedInterfacesAreServed(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	if os.Getenv(inside) == "" { // all threads are to be in the namespace
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // this very binary
+	if os.Getenv(inside) == "" { // all threads must be in the namespace
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // the test binary itself
 		cmd.Env = append(os.Environ(), inside+"=1")
 		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 		if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "--- PASS") {
@@ -128,10 +128,10 @@ func TestRecreatedInterfacesAreServed(t *testing.T) {
 			select {
 			case to := <-k.to:
 				if to != bridge.HardwareAddr.String() {
-					continue // the one before
+					continue // the previous interface
 				}
 			case <-deadline:
-				t.Fatalf("device %d of the name, with number %d, is not served", i+1, index)
+				t.Fatalf("interface %d with this name (index %d) is not served", i+1, index)
 			}
 			break
 		}

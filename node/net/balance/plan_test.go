@@ -15,7 +15,7 @@ import (
 	"github.com/mootkube/moot/ebpf"
 )
 
-// web is a Service with a port, as the API hands it out; edit changes it.
+// web returns a Service with one port, as the API would return it. edit modifies it.
 func web(edit func(*corev1.ServiceSpec)) *corev1.Service {
 	cluster, clusterInside := corev1.ServiceExternalTrafficPolicyCluster, corev1.ServiceInternalTrafficPolicyCluster
 	s := &corev1.Service{
@@ -229,7 +229,7 @@ func TestLoadBalancer(t *testing.T) {
 			t.Errorf("with ranges %s\n%s", ranges, got)
 		}
 	}
-	// The port is another program's at one of the addresses, or is not given yet.
+	// Another program uses the port on one address, and on others it is not assigned yet.
 	some := open.DeepCopy()
 	taken := "example.com/Taken"
 	for ip, port := range map[string]corev1.PortStatus{
@@ -241,33 +241,33 @@ func TestLoadBalancer(t *testing.T) {
 	p.OnServiceUpdate(open, some)
 	step(t, p)
 	if got := text(k.frontends); !strings.Contains(got, "100.1:80") || !strings.Contains(got, "100.2:80") || strings.Contains(got, "100.3") || strings.Contains(got, "100.4") || strings.Contains(got, "100.5") {
-		t.Errorf("not all have the port\n%s", got)
+		t.Errorf("want frontends only for the addresses that have the port, got\n%s", got)
 	}
 	all := some.DeepCopy()
 	all.Status.LoadBalancer.Ingress[3].Ports = nil
 	p.OnServiceUpdate(some, all)
 	step(t, p)
 	if got := text(k.frontends); !strings.Contains(got, all.Status.LoadBalancer.Ingress[3].IP+":80") {
-		t.Errorf("one more has the port\n%s", got)
+		t.Errorf("no frontend for the address that gained the port:\n%s", got)
 	}
 	p.OnServiceUpdate(all, open)
-	// Its type changes in place, and back.
+	// The Service's type changes in place, and then changes back.
 	name := open.DeepCopy()
 	name.Spec.Type, name.Spec.ExternalName, name.Spec.ClusterIP, name.Spec.ClusterIPs = corev1.ServiceTypeExternalName, "example.com", "", nil
 	p.OnServiceUpdate(open, name)
 	step(t, p)
 	if got := text(k.frontends); got != "" {
-		t.Errorf("as an ExternalName\n%s", got)
+		t.Errorf("want no frontends for an ExternalName Service, got\n%s", got)
 	}
 	p.OnServiceUpdate(name, web(nil))
 	step(t, p)
 	if got := text(k.frontends); got != "TCP 10.43.0.9:80: 1" {
-		t.Errorf("as a cluster address\n%s", got)
+		t.Errorf("wrong frontends for a ClusterIP Service:\n%s", got)
 	}
 	p.OnServiceDelete(web(nil))
 	step(t, p)
 	if len(k.frontends) != 0 || len(p.table.owners) != 0 || len(p.table.plans) != 0 || len(p.known) != 0 {
-		t.Errorf("left: %v %v", k.frontends, p.table)
+		t.Errorf("left behind: %v %v", k.frontends, p.table)
 	}
 }
 

@@ -31,7 +31,7 @@ type fakeKernel struct {
 	frontends   map[ebpf.Frontend]ebpf.Service
 	applied     int
 	gone        []ebpf.Target
-	asked       int // how often it was told what is gone
+	asked       int // number of Disconnect calls
 	udpBackends []ebpf.Target
 	fail        error
 	devices     chan []string
@@ -129,7 +129,7 @@ func TestStart(t *testing.T) {
 	p.OnEndpointSliceAdd(slice(corev1.ProtocolTCP, "n1"))
 	p.OnEndpointSlicesSynced()
 	if got := text(k.frontends); got != "TCP 10.43.0.9:80: 1*" || !p.Health().Healthy {
-		t.Errorf("served at the start:\n%s", got)
+		t.Errorf("wrong frontends after the first sync:\n%s", got)
 	}
 }
 
@@ -142,17 +142,17 @@ func TestSetServingIsRetried(t *testing.T) {
 	<-p.kick
 	k.fail = errors.New("the map is full")
 	if err := p.SetServing(webName(), false); err == nil {
-		t.Error("no error")
+		t.Error("SetServing succeeded, want an error")
 	}
 	k.fail = nil
 	select {
 	case <-p.kick:
 		step(t, p)
 	default:
-		t.Error("not tried again")
+		t.Error("SetServing was not retried")
 	}
 	if got := text(k.frontends); got != "TCP 10.43.0.9:80: 2" {
-		t.Errorf("it forwards to\n%s", got)
+		t.Errorf("wrong frontends after the retry:\n%s", got)
 	}
 }
 
@@ -173,7 +173,7 @@ func TestChangesAreSmall(t *testing.T) {
 	p.OnEndpointSliceAdd(slice(corev1.ProtocolTCP, "n1", "n2"))
 	step(t, p)
 	step(t, p)
-	if got := k.applied - before; got != 2 { // asked from inside and from outside
+	if got := k.applied - before; got != 2 { // the inside and the outside frontend
 		t.Errorf("a change of one Service wrote %d frontends", got)
 	}
 	k.fail = errors.New("the map is full")
@@ -187,7 +187,8 @@ func TestChangesAreSmall(t *testing.T) {
 	}
 }
 
-// Two Services with one address: the older serves, the other after it.
+// If two Services have the same address, the older one gets it. The other takes over once the older
+// one is deleted.
 func TestOldestServiceGetsASharedAddress(t *testing.T) {
 	p, k := running(t, nil)
 	at := func(name string, uid types.UID, age time.Duration) *corev1.Service {
@@ -215,17 +216,17 @@ func TestOldestServiceGetsASharedAddress(t *testing.T) {
 	if got := owner(); got != "shop/younger:younger" {
 		t.Errorf("%s has the address after the older Service was removed", got)
 	}
-	// The name is taken again by a younger one.
+	// A younger Service reuses the name.
 	p.OnServiceAdd(at("older", "o2", 0))
 	step(t, p)
 	if got := owner(); got != "shop/younger:younger" {
-		t.Errorf("%s has the address after the name was taken again", got)
+		t.Errorf("%s has the address after the name was reused", got)
 	}
 	p.OnServiceDelete(younger)
 	p.OnServiceDelete(at("older", "o2", 0))
 	step(t, p)
 	if len(k.frontends) != 0 || len(p.table.owners) != 0 {
-		t.Errorf("left: %v", k.frontends)
+		t.Errorf("frontends left behind: %v", k.frontends)
 	}
 }
 
@@ -259,14 +260,14 @@ func TestEndedConnections(t *testing.T) {
 			}
 			slices.Sort(got)
 			if strings.Join(got, " ") != c.want {
-				t.Errorf("ended %v, want %q", got, c.want)
+				t.Errorf("disconnected %v, want %q", got, c.want)
 			}
 		})
 	}
 }
 
-// Pods that were replaced while no daemon ran left datagram sockets behind, and those
-// whose Service had no other backend wait for the next change.
+// Pods that were replaced while no daemon was running leave stale datagram sockets. Sockets whose
+// Service has no other backend wait for the next change.
 func TestLostDatagramSockets(t *testing.T) {
 	p, k := running(t, nil)
 	p.OnServiceAdd(web(func(s *corev1.ServiceSpec) { s.Ports[0].Protocol = corev1.ProtocolUDP }))
@@ -278,11 +279,11 @@ func TestLostDatagramSockets(t *testing.T) {
 	p.findStaleSockets()
 	p.disconnect(t.Context())
 	if !slices.Equal(k.gone, k.udpBackends[1:]) {
-		t.Errorf("ended %v, want %v", k.gone, k.udpBackends[1:])
+		t.Errorf("disconnected %v, want %v", k.gone, k.udpBackends[1:])
 	}
 	p.disconnect(t.Context())
 	if k.asked != 2 {
-		t.Errorf("waiting sockets were looked at %d times, want 2", k.asked)
+		t.Errorf("waiting sockets were checked %d times, want 2", k.asked)
 	}
 }
 
@@ -310,10 +311,10 @@ func TestHealthCheckPort(t *testing.T) {
 		return resp.StatusCode, string(body)
 	}
 	if code, body := ask("n1", "n1", "n2"); code != http.StatusOK || !strings.Contains(body, `"localEndpoints": 2`) {
-		t.Errorf("with two pods here: %d %s", code, body)
+		t.Errorf("with two local pods: %d %s", code, body)
 	}
 	if code, body := ask("n2"); code != http.StatusServiceUnavailable {
-		t.Errorf("with none here: %d %s", code, body)
+		t.Errorf("without local pods: %d %s", code, body)
 	}
 	p.OnServiceDelete(svc)
 	step(t, p)

@@ -19,7 +19,7 @@ func TestInsertIndex(t *testing.T) {
 `)
 	last := dropsRest(chains, "FORWARD", 0)
 	if at := insertIndex(chains, "FORWARD", last); last != 5 || at != 2 {
-		t.Errorf("rule %d drops the rest and ours come at %d, want 5 and 2", last, at)
+		t.Errorf("the final drop is rule %d and ours are inserted at %d, want 5 and 2", last, at)
 	}
 }
 
@@ -42,7 +42,7 @@ func TestDropsRest(t *testing.T) {
 		"-P INPUT DROP\n-N log\n-A INPUT -j log\n-A log -m limit --limit 3/min -j LOG --log-prefix \"[DROP] \"\n-A INPUT -i lo -j ACCEPT\n": 2,
 	} {
 		if got := dropsRest(parseListing(listing), "INPUT", 0); got != want {
-			t.Errorf("rule %d drops the rest, want %d:\n%s", got, want, listing)
+			t.Errorf("the final drop is rule %d, want %d:\n%s", got, want, listing)
 		}
 	}
 }

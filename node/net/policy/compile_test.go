@@ -18,7 +18,7 @@ import (
 	"github.com/mootkube/moot/ebpf"
 )
 
-// passes looks a packet up as the programs do.
+// passes reports whether a packet is allowed, using the same lookups as the BPF programs.
 func passes(p ebpf.Policies, rules uint32, peer netip.Addr, protocol ebpf.Protocol, port uint16) bool {
 	if rules == 0 {
 		return true
@@ -65,7 +65,7 @@ func says(c cluster, subject, peer *pod, at netip.Addr, direction networkingv1.P
 			}
 		}
 		for _, r := range rules {
-			owner := subject // of named ports
+			owner := subject // the pod that defines the named ports
 			if direction == networkingv1.PolicyTypeEgress {
 				owner = peer
 			}
@@ -121,7 +121,7 @@ func isPort(of networkingv1.NetworkPolicyPort, owner *pod, protocol corev1.Proto
 	return int32(port) == of.Port.IntVal
 }
 
-// TestCompiledPoliciesMatchTheStandard compares both for random clusters.
+// TestCompiledPoliciesMatchTheStandard compares passes with says on random clusters.
 func TestCompiledPoliciesMatchTheStandard(t *testing.T) {
 	n := newNumbers()
 	for seed := range uint64(300) {
@@ -252,7 +252,7 @@ func (d drawer) ports() []networkingv1.NetworkPolicyPort {
 	return out
 }
 
-// Pods that come and go change only addresses, which is cheap.
+// Adding or removing pods changes only addresses, which is cheap.
 func TestNumbersStayTheSame(t *testing.T) {
 	d, n := drawer{rand.New(rand.NewPCG(7, 7))}, newNumbers()
 	c := d.cluster(60, 12)
@@ -269,7 +269,7 @@ func TestNumbersStayTheSame(t *testing.T) {
 	}
 }
 
-// BenchmarkCompile is a node's work after each change in a large cluster.
+// BenchmarkCompile measures a node's work after each change in a large cluster.
 func BenchmarkCompile(b *testing.B) {
 	const pods, here, policies = 5000, 110, 1000
 	d := drawer{rand.New(rand.NewPCG(1, 1))}
@@ -301,7 +301,7 @@ func BenchmarkCompile(b *testing.B) {
 		compile(c, n)
 	}
 	out := compile(c, n)
-	b.Logf("%d addresses, %d entries of rules, %d sets of ports", len(out.Peers), len(out.Allowed), len(out.Ports))
+	b.Logf("%d addresses, %d rule entries, %d port sets", len(out.Peers), len(out.Allowed), len(out.Ports))
 }
 
 // A node's packets to remote pods have the gateway address, and count as the node's.

@@ -73,7 +73,7 @@ func TestPodsAreFoundAtTheirDevices(t *testing.T) {
 				got[id] = at.device
 			}
 			if fmt.Sprint(got) != fmt.Sprint(c.want) {
-				t.Errorf("pods at devices %v, want %v", got, c.want)
+				t.Errorf("pods by interface: got %v, want %v", got, c.want)
 			}
 		})
 	}
@@ -97,9 +97,9 @@ func TestNameServersAreOnlyAskedForNames(t *testing.T) {
 	}, newNumbers())
 	rules := out.Pods[1]
 	if passes(out, rules.Ingress, gateway, ebpf.TCP, 80) {
-		t.Error("another node, or who comes by way of it, reaches a pod that lets in pods")
+		t.Error("another node, or traffic forwarded by it, reaches a pod that admits only pods")
 	}
 	if !passes(out, rules.Egress, gateway, ebpf.UDP, 53) || !passes(out, rules.Egress, gateway, ebpf.TCP, 53) || passes(out, rules.Egress, gateway, ebpf.TCP, 22) {
-		t.Errorf("a pod that reaches pods does not reach the name server alone: %+v", out)
+		t.Errorf("a pod with egress to pods must reach the name server on port 53 only: %+v", out)
 	}
 }

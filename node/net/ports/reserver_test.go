@@ -57,7 +57,7 @@ func TestReserverPublishesItsPorts(t *testing.T) {
 		t.Fatal(err)
 	}
 	stop := run(Nodes)
-	await("wanted", p.String(), true)
+	await("after the Service was created", p.String(), true)
 	if r, err := reserve([]netip.Addr{own}, p); !errors.Is(err, unix.EADDRINUSE) {
 		r.release()
 		t.Errorf("the port is not reserved: %v", err)
@@ -65,10 +65,10 @@ func TestReserverPublishesItsPorts(t *testing.T) {
 	if err := services.Delete(t.Context(), "web", metav1.DeleteOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	await("not wanted any more", "", true)
+	await("after the Service was deleted", "", true)
 	r, err := reserve([]netip.Addr{own}, p)
 	if err != nil {
-		t.Errorf("the port is not free again: %v", err)
+		t.Errorf("the port was not released: %v", err)
 	}
 	r.release()
 	stop()

@@ -52,11 +52,11 @@ func forEach(t *testing.T, test func(t *testing.T, own netip.Addr, protocol core
 	}
 }
 
-// A port that a server listens on cannot be reserved, whichever of the machine's
-// addresses it listens on and whatever it shares its port with.
+// A port that a server listens on cannot be reserved, regardless of the address it listens on and
+// whether it uses SO_REUSEPORT.
 func TestListenersKeepTheirPorts(t *testing.T) {
 	forEach(t, func(t *testing.T, own netip.Addr, protocol corev1.Protocol) {
-		// Of [::], Go makes a socket for both families.
+		// For [::], Go creates a dual-stack socket.
 		for _, address := range []string{own.String(), "::"} {
 			for _, reusePort := range []bool{false, true} {
 				port, end, err := listen(t.Context(), protocol, net.JoinHostPort(address, "0"), reusePort)
@@ -65,7 +65,7 @@ func TestListenersKeepTheirPorts(t *testing.T) {
 				}
 				r, err := reserve([]netip.Addr{own}, loadbalancer.Port{Protocol: protocol, Number: port})
 				if !errors.Is(err, unix.EADDRINUSE) {
-					t.Errorf("reserved beside a server on %s, SO_REUSEPORT %t: %v", address, reusePort, err)
+					t.Errorf("reserve while a server listens on %s, SO_REUSEPORT %t: got %v, want a conflict", address, reusePort, err)
 					r.release()
 				}
 				if err := end(); err != nil {
@@ -84,7 +84,7 @@ func TestReservedPortsCannotBeBound(t *testing.T) {
 		for _, address := range []string{own.String(), "::"} {
 			for _, reusePort := range []bool{false, true} {
 				if _, end, err := listen(t.Context(), protocol, net.JoinHostPort(address, port), reusePort); !errors.Is(err, unix.EADDRINUSE) {
-					t.Errorf("a server listens on %s beside the reservation, SO_REUSEPORT %t: %v", address, reusePort, err)
+					t.Errorf("listen on %s while the port is reserved, SO_REUSEPORT %t: got %v, want a conflict", address, reusePort, err)
 					if err == nil {
 						_ = end()
 					}
@@ -96,7 +96,7 @@ func TestReservedPortsCannotBeBound(t *testing.T) {
 		r = nil
 		_, end, err := listen(t.Context(), protocol, net.JoinHostPort(own.String(), port), false)
 		if err != nil {
-			t.Fatalf("no server can have the port after its release: %v", err)
+			t.Fatalf("a server cannot listen on the port after its release: %v", err)
 		}
 		if err := end(); err != nil {
 			t.Error(err)
@@ -125,7 +125,7 @@ func reserveAny(t *testing.T, own netip.Addr, protocol corev1.Protocol) (reserva
 	return nil, p
 }
 
-// checkNoAnswer asks a reserved port: TCP refuses, datagrams vanish.
+// checkNoAnswer checks that a reserved port refuses TCP connections and silently drops datagrams.
 func checkNoAnswer(t *testing.T, address string, protocol corev1.Protocol) {
 	t.Helper()
 	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(t.Context(), strings.ToLower(string(protocol)), address)
@@ -155,7 +155,7 @@ func TestProbe(t *testing.T) {
 		}
 		p := loadbalancer.Port{Protocol: corev1.ProtocolTCP, Number: port}
 		if err := probe([]netip.Addr{own}, p); !errors.Is(err, unix.EADDRINUSE) {
-			t.Errorf("%s: a server is not found: %v", own, err)
+			t.Errorf("%s: the probe did not detect the server: %v", own, err)
 		}
 		if err := end(); err != nil {
 			t.Fatal(err)
@@ -182,7 +182,7 @@ func TestAllAddressesOrNone(t *testing.T) {
 	}
 	defer func() { _ = end() }()
 	if _, err := reserve([]netip.Addr{first, second}, loadbalancer.Port{Protocol: corev1.ProtocolTCP, Number: port}); !errors.Is(err, unix.EADDRINUSE) {
-		t.Errorf("reserved in part: %v", err)
+		t.Errorf("reserve with one address in use: got %v, want EADDRINUSE", err)
 	}
 	_, endFirst, err := listen(t.Context(), corev1.ProtocolTCP, net.JoinHostPort(first.String(), strconv.Itoa(int(port))), false)
 	if err != nil {

@@ -69,8 +69,7 @@ func tcp(n int32) loadbalancer.Port {
 	return loadbalancer.Port{Protocol: corev1.ProtocolTCP, Number: n}
 }
 
-// A server that is restarted finds its port free, and so do those that start with the
-// machine.
+// A server finds its port free when it restarts, and when it starts at boot.
 func TestPortsOfServersThatRestart(t *testing.T) {
 	own, now := netip.MustParseAddr("127.0.0.1"), time.Now()
 	number, end, err := listen(t.Context(), corev1.ProtocolTCP, net.JoinHostPort(own.String(), "0"), false)

@@ -31,6 +31,6 @@ func TestOnlyCompleteAddresses(t *testing.T) {
 	var to services
 	ingressFilter{&to}.OnServiceUpdate(s, s)
 	if to.last != "192.0.2.1 192.0.2.3 " || len(s.Status.LoadBalancer.Ingress) != 3 {
-		t.Errorf("passed on %s, left %v", to.last, s.Status.LoadBalancer.Ingress)
+		t.Errorf("forwarded %s; the original Service has %v", to.last, s.Status.LoadBalancer.Ingress)
 	}
 }

@@ -33,7 +33,7 @@ func inNamespace(t *testing.T) bool {
 	}
 	const inside = "MOOT_TEST_IN_NAMESPACE"
 	if os.Getenv(inside) == "" {
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // this very binary
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // the test binary itself
 		cmd.Env = append(os.Environ(), inside+"=1")
 		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 		out, err := cmd.CombinedOutput()
@@ -73,7 +73,7 @@ func inNamespace(t *testing.T) bool {
 	return true
 }
 
-// echoServer returns its port on the node's address.
+// echoServer starts an echo server on the node's address and returns its port.
 func echoServer(t *testing.T) int32 {
 	t.Helper()
 	l, err := net.Listen("tcp", nodeAddr+":0") //nolint:noctx // a test
@@ -96,8 +96,8 @@ func echoServer(t *testing.T) int32 {
 	return int32(l.Addr().(*net.TCPAddr).Port) //nolint:gosec // a port
 }
 
-// start makes a proxier of the mode as Run does and feeds it one Service, whose
-// backend is ready or not there at all.
+// start creates a proxier for the mode as Run does and gives it one Service, with either a ready
+// backend or none.
 func start(t *testing.T, mode Mode, port int32, backend bool) {
 	t.Helper()
 	cfg := testConfig()
@@ -189,14 +189,14 @@ func testServices(t *testing.T, mode Mode, binary string) {
 	start(t, mode, port, false)
 	if conn, err := dial(); err == nil {
 		_ = conn.Close()
-		t.Error("a Service without a backend was connected to")
+		t.Error("connected to a Service without a backend")
 	} else if !strings.Contains(err.Error(), "refused") {
 		t.Errorf("a Service without a backend: %v, want it refused at once", err)
 	}
 
 	leftovers, err := Leftovers(testConfig().Pins)
 	if err != nil || len(leftovers) == 0 {
-		t.Fatalf("%d things listed, %v", len(leftovers), err)
+		t.Fatalf("%d leftovers listed, %v", len(leftovers), err)
 	}
 	for _, item := range leftovers {
 		if err := item.Remove(t.Context()); err != nil {

@@ -34,7 +34,7 @@ func TestUpstreamConfig(t *testing.T) {
 			"full sync":         got.SyncPeriod.Duration > 0 && got.MinSyncPeriod.Duration > 0,
 		} {
 			if !ok {
-				t.Errorf("%s: not as wanted: %s", mode, what)
+				t.Errorf("%s: wrong setting: %s", mode, what)
 			}
 		}
 	}
@@ -68,7 +68,7 @@ func TestSyncWatch(t *testing.T) {
 	s.OnServiceSynced()
 	s.OnServiceSynced()
 	if calls != 0 {
-		t.Fatal("done after one kind of object")
+		t.Fatal("reported as synced after only one kind of object")
 	}
 	var both sync.WaitGroup
 	for range 8 {
@@ -77,6 +77,6 @@ func TestSyncWatch(t *testing.T) {
 	}
 	both.Wait()
 	if calls != 1 {
-		t.Fatalf("done %d times", calls)
+		t.Fatalf("reported as synced %d times", calls)
 	}
 }

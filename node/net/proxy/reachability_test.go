@@ -48,7 +48,8 @@ func (t *fakeProvider) ready() string {
 	return strings.Join(out, " ")
 }
 
-// sliceOf has an endpoint of each node, none for "".
+// sliceOf returns a slice with one endpoint per node. An empty name gives an endpoint without a
+// node.
 func sliceOf(name, service string, nodes ...string) *discoveryv1.EndpointSlice {
 	port, protocol, yes := int32(80), corev1.ProtocolTCP, true
 	s := &discoveryv1.EndpointSlice{
@@ -129,6 +130,6 @@ func TestReachabilityFilter(t *testing.T) {
 	expect("under another Service", "")
 	w.OnEndpointSliceDelete(sliceOf("a", "other", "n2"))
 	if len(to.slices) != 0 || len(w.slices) != 0 {
-		t.Errorf("kept: %v, %v", to.slices, w.slices)
+		t.Errorf("slices left behind: %v, %v", to.slices, w.slices)
 	}
 }

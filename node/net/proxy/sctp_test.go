@@ -35,7 +35,7 @@ func startWithSCTP(t *testing.T, recorder events.EventRecorder) proxy.Provider {
 	return provider
 }
 
-// idle stands where the eBPF provider would.
+// idle is a stub for the eBPF provider.
 type idle struct{ proxy.Provider }
 
 func (idle) OnServiceAdd(*corev1.Service)                  {}
@@ -80,7 +80,7 @@ func TestKubeProxyServesSCTPAlone(t *testing.T) {
 	provider.OnServiceUpdate(mixedService(corev1.ProtocolSCTP), mixedService(corev1.ProtocolUDP))
 	awaitRules(t, serviceAddr, false)
 
-	startWithSCTP(t, events.NewFakeRecorder(10)) // the next daemon
+	startWithSCTP(t, events.NewFakeRecorder(10)) // simulates a daemon restart
 	awaitRules(t, kubeProxyTable, false)
 }
 

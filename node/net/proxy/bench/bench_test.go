@@ -15,8 +15,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestSides has every side serve a few Services to the node and to a pod, and
-// follow a change of endpoints there and back.
+// TestSides checks that every implementation serves a few Services to the node and to a pod, and
+// follows a change of endpoints and its reversal.
 func TestSides(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
@@ -50,7 +50,7 @@ func TestSides(t *testing.T) {
 			}
 			for _, q := range questions {
 				if a, err := v.measure(q); err != nil || len(a.Times) < q.Count || len(a.Times) == 0 {
-					t.Errorf("%+v: %d times, %v", q, len(a.Times), err)
+					t.Errorf("%+v: %d samples, %v", q, len(a.Times), err)
 				}
 			}
 		})
@@ -63,7 +63,7 @@ func TestFigures(t *testing.T) {
 		d = append(d, time.Duration(99-i))
 	}
 	if p50, p99 := quantile(d, 50), quantile(d, 99); p50 != 50 || p99 != 99 {
-		t.Errorf("of 0 to 99: p50 %d, p99 %d", p50, p99)
+		t.Errorf("percentiles of 0 to 99: p50 %d, p99 %d", p50, p99)
 	}
 	if got := median([]float64{3, 1, 2}); got != 2 {
 		t.Errorf("median of 3, 1, 2: %v", got)
