@@ -78,12 +78,12 @@ func TestRewriteStockCorefile(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(notes) != 5 {
-		t.Errorf("notes %q, want five plugins left out", notes)
+		t.Errorf("notes %q, want five omitted plugins", notes)
 	}
 	block := parsed(t, out)[0]
 	for name := range forbiddenPlugins() {
 		if _, there := block.Tokens[name]; there {
-			t.Errorf("plugin %s is still there", name)
+			t.Errorf("plugin %s was not removed", name)
 		}
 	}
 	if got := words(block.Tokens["kubernetes"]); !slices.Equal(got, []string{"kubernetes", "cluster.local", "{", "kubeconfig", "/var/lib/moot/dns.kubeconfig", "}"}) {
@@ -138,7 +138,7 @@ func TestCustomSnippets(t *testing.T) {
 		t.Fatalf("blocks:\n%s", out)
 	}
 	if len(blocks[0].Tokens["hosts"]) == 0 || len(blocks[0].Tokens["rewrite"]) == 0 || len(blocks[1].Tokens["bind"]) == 0 {
-		t.Errorf("snippets are not all in:\n%s", out)
+		t.Errorf("some snippets are missing:\n%s", out)
 	}
 	for _, path := range []string{"/etc/coredns/custom/*.override", "*.override"} {
 		if got, err := includeCustom("import "+path+"\n", custom); err != nil || !strings.Contains(got, "a.test") {
@@ -147,7 +147,8 @@ func TestCustomSnippets(t *testing.T) {
 	}
 }
 
-// TestCorefilesAsTheyAreSaved has the files that a ConfigMap was made from.
+// TestCorefilesAsTheyAreSaved covers ConfigMaps created from files with Windows line endings or a
+// byte order mark.
 func TestCorefilesAsTheyAreSaved(t *testing.T) {
 	custom := map[string]string{"a.override": "hosts {\n 192.0.2.7 a.test\n fallthrough\n}"}
 	want, _, err := rewrite(DefaultCorefile("cluster.local"), custom, testSurroundings())
@@ -183,7 +184,7 @@ func TestRewriteRefuses(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			if out, _, err := rewrite(corefile, nil, testSurroundings()); err == nil {
-				t.Fatalf("accepted:\n%s", out)
+				t.Fatalf("the Corefile was accepted, want an error:\n%s", out)
 			}
 		})
 	}
@@ -210,10 +211,10 @@ func FuzzRewrite(f *testing.F) {
 		}
 		twice, notes, err := rewrite(once, nil, env)
 		if err != nil {
-			t.Fatalf("the result is refused: %v\n%s", err, once)
+			t.Fatalf("the rewritten Corefile is rejected: %v\n%s", err, once)
 		}
 		if len(notes) > 0 {
-			t.Fatalf("left for the second time: %q\n%s", notes, once)
+			t.Fatalf("the second rewrite still has notes: %q\n%s", notes, once)
 		}
 		shape := func(text string) (out []map[string][]string) {
 			for _, b := range parsed(t, text) {
@@ -267,7 +268,7 @@ func TestPickResolver(t *testing.T) {
 		r, ok := pickResolver([]string{path}, []netip.Addr{clusterDNS})
 		upstream, err := r.upstream(nil)
 		if got := fmt.Sprint(upstream, ok); err != nil || ok && got != want || !ok && want != "[] false" {
-			t.Errorf("of %s it asks %s, %v, want %s", path, got, err, want)
+			t.Errorf("%s: upstream is %s, %v; want %s", path, got, err, want)
 		}
 	}
 	if path, err := PodResolvConf([]string{stub, real1}, dir, clusterDNS); err != nil || path != real1 {
@@ -279,7 +280,7 @@ func TestPickResolver(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := os.ReadFile(path); err != nil || string(got) != "nameserver 10.43.0.10\n" {
-			t.Errorf("generated for pods of %s: %q, %v", of, got, err)
+			t.Errorf("resolv.conf for pods generated from %s: %q, %v", of, got, err)
 		}
 	}
 }

@@ -61,7 +61,7 @@ func TestInstanceKeepsWhatWorks(t *testing.T) {
 	}
 	for _, bad := range []string{".:53 {\n nosuchplugin\n}", ".:53 {\n cache -1 x y\n}", ".:53 {"} {
 		if err := i.load(bad); err == nil {
-			t.Fatalf("loaded %q", bad)
+			t.Fatalf("the invalid configuration %q was loaded", bad)
 		}
 	}
 	if got := ask(t, port); got != "192.0.2.1" {
@@ -101,7 +101,7 @@ func TestInstanceRemembersTheLastGood(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := newInstance(dir, nobody, nil).loadLastGood(); err == nil {
-		t.Error("nothing was kept, and it loaded")
+		t.Error("loadLastGood succeeded without a saved Corefile")
 	}
 }
 
@@ -136,7 +136,7 @@ func TestInstanceStopsCleanly(t *testing.T) {
 	ends.Go(func() { got, asking = lookUp(port) })
 	<-asked
 	ends.Go(func() { stopping = i.stop() })
-	for { // until no connection is accepted any more
+	for { // wait until connections are no longer accepted
 		conn, err := stdnet.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 		if err != nil {
 			break
@@ -146,6 +146,6 @@ func TestInstanceStopsCleanly(t *testing.T) {
 	close(answer)
 	ends.Wait()
 	if got != "192.0.2.4" || asking != nil || stopping != nil {
-		t.Errorf("answered %q, %v; stopped: %v", got, asking, stopping)
+		t.Errorf("got answer %q, %v; stop returned %v", got, asking, stopping)
 	}
 }

@@ -53,7 +53,7 @@ func TestMostReachable(t *testing.T) {
 	srv := func(name string) string { return "_http._tcp." + web + " SRV 0 33 80 " + pod(name) }
 	for name, tc := range map[string]struct {
 		answer, extra         []string
-		wantAnswer, wantExtra []string // nil: as it was
+		wantAnswer, wantExtra []string // nil means unchanged
 	}{
 		"nobody is suspect":    {answer: []string{web + " A 10.42.1.5", web + " A 10.42.1.6"}},
 		"of nobody":            {answer: []string{web + " A 10.43.0.9", web + " A 192.0.9.1"}},
@@ -105,11 +105,11 @@ func TestMostReachable(t *testing.T) {
 			before := m.Copy()
 			got := mostReachable(m, plugin.Zones{"cluster.local."}, byThirdOctet)
 			if m.String() != before.String() {
-				t.Errorf("the message was changed:\n%v\nwas\n%v", m, before)
+				t.Errorf("the original message was modified:\n%v\nwas\n%v", m, before)
 			}
 			if tc.wantAnswer == nil {
 				if got != m {
-					t.Errorf("something was left out:\n%v", got)
+					t.Errorf("records were omitted:\n%v", got)
 				}
 				return
 			}
@@ -140,19 +140,19 @@ func TestRewriteAddsTheReachabilityFilter(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := strings.Join(words(parsed(t, out)[0].Tokens[filterDirective]), " "); got != want {
-			t.Errorf("of %q: %q, want %q", corefile, got, want)
+			t.Errorf("Corefile %q: got %q, want %q", corefile, got, want)
 		}
 	}
 	order := directives()
 	if !slices.IsSortedFunc([]string{"rewrite", filterDirective, "cache", "kubernetes"}, func(a, b string) int {
 		return slices.Index(order, a) - slices.Index(order, b)
 	}) || slices.Index(order, filterDirective) < 0 {
-		t.Errorf("order of the plugins: %q", order)
+		t.Errorf("wrong plugin order: %q", order)
 	}
 }
 
-// TestInstanceFiltersUnreachablePods asks a CoreDNS whose other plugins know pods of two nodes,
-// through its cache.
+// TestInstanceFiltersUnreachablePods queries CoreDNS through its cache. The other plugins return
+// pods on two nodes.
 func TestInstanceFiltersUnreachablePods(t *testing.T) {
 	port, name := int(loopback.Addr(t).Port()), "web.shop.svc.cluster.local."
 	corefile := fmt.Sprintf(`.:%d {
@@ -200,7 +200,7 @@ func TestInstanceFiltersUnreachablePods(t *testing.T) {
 				got = append(got, rr.Target)
 			}
 			if ttl := rr.Header().Ttl; ttl < 50 || ttl > 60 {
-				t.Errorf("%s: lifetime %d, the plugin said 60", what, ttl)
+				t.Errorf("%s: TTL is %d; the plugin returned 60", what, ttl)
 			}
 		}
 		slices.Sort(got)

@@ -20,8 +20,8 @@ import (
 	"k8s.io/client-go/kubernetes/fake"
 )
 
-// inNamespace runs the test in a process with a network of its own, and returns
-// true there.
+// inNamespace runs the test again in a child process with a new network namespace. It returns true
+// in the child.
 func inNamespace(t *testing.T) bool {
 	t.Helper()
 	const marker = "MOOT_TEST_NAMESPACE"
@@ -40,7 +40,7 @@ func inNamespace(t *testing.T) bool {
 	return false
 }
 
-// A router names itself as the nameserver by its address on the link.
+// A router advertises its link-local address as the nameserver.
 func TestNameserverWithZone(t *testing.T) {
 	if !inNamespace(t) {
 		return

@@ -57,7 +57,7 @@ func waitForPort(t *testing.T, addr netip.AddrPort, taken io.Closer) {
 			t.Error(err)
 		}
 	})
-	for range 2 { // and a second try says so as well
+	for range 2 { // the second attempt is reported too
 		select {
 		case err := <-idle:
 			if !errors.Is(err, syscall.EADDRINUSE) {
@@ -65,7 +65,7 @@ func waitForPort(t *testing.T, addr netip.AddrPort, taken io.Closer) {
 			}
 		case err := <-done:
 			done <- nil
-			t.Fatalf("it ended: %v", err)
+			t.Fatalf("the server exited: %v", err)
 		}
 		touch(t, client)
 	}
@@ -79,12 +79,12 @@ func waitForPort(t *testing.T, addr netip.AddrPort, taken io.Closer) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("it answers %q, %v", got, err)
+			t.Fatalf("got answer %q, %v", got, err)
 		}
 	}
 }
 
-// touch makes the server look at its configuration again.
+// touch makes the server reread its configuration.
 func touch(t *testing.T, client *fake.Clientset) {
 	t.Helper()
 	maps := client.CoreV1().ConfigMaps(namespace)
