@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// host makes a Host of lines "link address quality"; the sources come after "via".
+// host builds a Host from entries "link address quality". The source addresses follow "via".
 func host(t *testing.T, text string) Host {
 	t.Helper()
 	qualities := map[string]quality{"stable": stable, "tentative": tentative, "deprecated": deprecated, "temporary": temporary, "duplicate": duplicate}
@@ -27,7 +27,7 @@ func host(t *testing.T, text string) Host {
 			if len(fields) > 2 {
 				q, ok := qualities[fields[2]]
 				if !ok {
-					t.Fatalf("%q: no quality", item)
+					t.Fatalf("%q: unknown quality", item)
 				}
 				e.quality = q
 			}
@@ -80,24 +80,24 @@ func TestChoose(t *testing.T) {
 
 func TestQuality(t *testing.T) {
 	if got := qualityOf(false, unix.IFA_F_SECONDARY|unix.IFA_F_PERMANENT); got != stable {
-		t.Errorf("a second IPv4 address is of quality %d", got)
+		t.Errorf("a second IPv4 address has quality %d", got)
 	}
 	if got := qualityOf(true, unix.IFA_F_TEMPORARY|unix.IFA_F_DEPRECATED); got != temporary {
-		t.Errorf("a temporary address is of quality %d", got)
+		t.Errorf("a temporary address has quality %d", got)
 	}
 }
 
-// What becomes of a node's address when interfaces change, and when.
+// TestAddressOverTime checks how and when a node's address changes as its interfaces change.
 func TestAddressOverTime(t *testing.T) {
 	type at struct {
 		second int
 		host   string
 	}
 	for what, c := range map[string]struct {
-		fixed  bool // the user gave the address
+		fixed  bool // the user configured the address
 		looks  []at
-		stands []int  // seconds at which a stand-in has it
-		moves  string // where to, in the last look
+		stands []int  // seconds at which the stand-in interface has the address
+		moves  string // the new address after the last step
 	}{
 		"lease lost and renewed":   {looks: []at{{0, "eth0 192.0.2.1, via 192.0.2.1"}, {10, ""}, {11, ""}, {12, ""}, {13, "eth0 192.0.2.1"}, {60, "eth0 192.0.2.1"}}, stands: []int{12}},
 		"another lease":            {looks: []at{{0, "eth0 192.0.2.1, via 192.0.2.1"}, {10, "eth0 192.0.2.7, via 192.0.2.7"}, {15, "eth0 192.0.2.7, via 192.0.2.7"}}, moves: "192.0.2.7", stands: []int{15}},
@@ -128,11 +128,11 @@ func TestAddressOverTime(t *testing.T) {
 				want = c.moves
 			}
 			if got := next.IsValid(); got != (want != "") || got && next.String() != want {
-				t.Errorf("%s: after %d s it moves to %v, want %q", what, look.second, next, want)
+				t.Errorf("%s: after %d s the new address is %v, want %q", what, look.second, next, want)
 			}
 		}
 		if !slices.Equal(stands, c.stands) {
-			t.Errorf("%s: a stand-in has it after %v s, want %v", what, stands, c.stands)
+			t.Errorf("%s: the stand-in has the address at %v s, want %v", what, stands, c.stands)
 		}
 	}
 }

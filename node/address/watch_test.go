@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// namespace is a network namespace of the test's own, with an interface eth0
-// that is up and has no address.
+// namespace is a separate network namespace for the test. Its interface eth0 is up and has no
+// address.
 type namespace struct {
 	t      *testing.T
 	handle netns.NsHandle
@@ -62,12 +62,13 @@ func (n *namespace) unplug(cidr string) error {
 	return netlink.AddrDel(n.eth0, addr)
 }
 
-// impatient waits only as long as a change of several messages may take.
+// impatient returns short delays, just long enough for a change that takes several netlink
+// messages.
 func impatient() delays {
 	return delays{standIn: time.Second, move: time.Second, leave: time.Second}
 }
 
-// watch runs a watcher in the namespace; the channel has its outcome.
+// watch runs a watcher in the namespace. The channel receives its result.
 func (n *namespace) watch(ctx context.Context, ip netip.Addr, ready func()) <-chan error {
 	done := make(chan error, 1)
 	go func() {
@@ -82,7 +83,7 @@ func (n *namespace) watch(ctx context.Context, ip netip.Addr, ready func()) <-ch
 	return done
 }
 
-// has reports whether any interface has an address, a stand-in too.
+// has reports whether any interface, including a stand-in, has the address.
 func has(t *testing.T, ip netip.Addr) bool {
 	t.Helper()
 	list, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
@@ -95,7 +96,7 @@ func has(t *testing.T, ip netip.Addr) bool {
 func wantChange(t *testing.T, err error, to string) {
 	t.Helper()
 	if changed, ok := errors.AsType[*ChangedError](err); !ok || changed.To.String() != to {
-		t.Errorf("ended with %v, want a change to %s", err, to)
+		t.Errorf("the watcher returned %v, want a change to %s", err, to)
 	}
 }
 
@@ -114,7 +115,7 @@ func TestStandInHoldsTheAddressUntilAnInterfaceHasIt(t *testing.T) {
 	select {
 	case <-ready:
 	case err := <-done:
-		t.Fatalf("ended with %v", err)
+		t.Fatalf("the watcher returned %v", err)
 	}
 	if !has(t, ip) {
 		t.Fatal("no interface has the address")
@@ -127,7 +128,7 @@ func TestStandInHoldsTheAddressUntilAnInterfaceHasIt(t *testing.T) {
 		case u := <-links:
 			gone = u.Header.Type == unix.RTM_DELLINK && u.Attrs().Name == standInLink
 		case err := <-done:
-			t.Fatalf("ended with %v", err)
+			t.Fatalf("the watcher returned %v", err)
 		}
 	}
 	if !has(t, ip) {
@@ -154,7 +155,7 @@ func TestStandInGivesWayToAnotherAddress(t *testing.T) {
 	wantChange(t, <-done, "10.9.7.7")
 }
 
-// A DHCP server gives a running machine another address.
+// A DHCP server assigns a different address to a running machine.
 func TestAddressIsReplaced(t *testing.T) {
 	ns := newNamespace(t)
 	if err := ns.plug("10.9.0.5/24"); err != nil {
@@ -168,7 +169,7 @@ func TestAddressIsReplaced(t *testing.T) {
 	}
 	wantChange(t, <-done, "10.9.0.77")
 	if has(t, netip.MustParseAddr("10.9.0.5")) {
-		t.Error("a stand-in has the old address still")
+		t.Error("a stand-in still has the old address")
 	}
 }
 
@@ -184,7 +185,7 @@ func TestNoStandInWhereItIsNotNeeded(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := netlink.LinkByName(standInLink); err == nil {
-		t.Error("there is a stand-in")
+		t.Error("unexpected stand-in interface")
 	}
 }
 
@@ -210,7 +211,7 @@ func TestWatcherSubscribesAgain(t *testing.T) {
 	for len(watches) < 2 {
 		select {
 		case err := <-done:
-			t.Fatalf("it ended: %v", err)
+			t.Fatalf("the watcher returned: %v", err)
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
@@ -220,7 +221,7 @@ func TestWatcherSubscribesAgain(t *testing.T) {
 	}
 }
 
-// The kernel itself makes temporary addresses, and sends from them.
+// The kernel creates temporary addresses and uses them as source addresses.
 func TestTemporaryAddressIsNotChosen(t *testing.T) {
 	ns := newNamespace(t)
 	for name, value := range map[string]string{"use_tempaddr": "2", "accept_dad": "0"} {
@@ -255,11 +256,11 @@ func TestTemporaryAddressIsNotChosen(t *testing.T) {
 			return e.quality == temporary && slices.Contains(host.sources, e.ip)
 		})
 	}
-	for !sendsFromTemporary() { // while it looks for duplicates
+	for !sendsFromTemporary() { // wait for duplicate address detection
 		select {
 		case <-changed:
 		case <-time.After(5 * time.Second):
-			t.Fatalf("the kernel sends from no temporary address: %+v", host)
+			t.Fatalf("the kernel does not use a temporary source address: %+v", host)
 		}
 	}
 	if got, err := host.Choose(true, nil, netip.Addr.IsGlobalUnicast); err != nil || got != want {
