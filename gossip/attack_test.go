@@ -72,7 +72,7 @@ func (m *machine) dial() net.Conn {
 	return c
 }
 
-// endsQuietly reads until the other end closes, and returns what it said.
+// endsQuietly reads until the peer closes the connection, and returns the data received.
 func endsQuietly(t *testing.T, c net.Conn) []byte {
 	t.Helper()
 	if err := c.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
@@ -90,8 +90,8 @@ func speaks(t *testing.T, from, to *machine) {
 	t.Helper()
 	key := "/registry/pods/default/after-" + t.Name()
 	from.put(key, pod("after", "1"))
-	eventually(t, "a change gets across", func() bool { return to.get(key) != "" })
-	eventually(t, "all are alive", func() bool { return from.alive() == 2 && to.alive() == 2 })
+	eventually(t, "a change replicates", func() bool { return to.get(key) != "" })
+	eventually(t, "all members are alive", func() bool { return from.alive() == 2 && to.alive() == 2 })
 }
 
 func TestGarbageOnThePort(t *testing.T) {
@@ -114,7 +114,7 @@ func TestGarbageOnThePort(t *testing.T) {
 		_, _ = c.Write(garbage)
 		said := endsQuietly(t, c)
 		if len(said) > 7 { // an alert at most
-			t.Errorf("garbage is answered with %d bytes", len(said))
+			t.Errorf("the reply to garbage has %d bytes, want at most a TLS alert", len(said))
 		}
 		u, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(n1.addr))
 		if err != nil {
@@ -141,12 +141,12 @@ func TestHalfOpenFlood(t *testing.T) {
 	n1.stop()
 	// The flood comes from a member's address, so only the limit per address applies.
 	n1.start(n2.addr)
-	eventually(t, "they are together again", func() bool { return n1.alive() == 2 && n2.alive() == 2 })
+	eventually(t, "the nodes reconnect", func() bool { return n1.alive() == 2 && n2.alive() == 2 })
 	var conns []net.Conn
 	for range 200 {
 		conns = append(conns, n1.dial())
 	}
-	eventually(t, "most are turned away", func() bool { return n1.agent.Status().Refused.Busy > 0 })
+	eventually(t, "excess connections are refused", func() bool { return n1.agent.Status().Refused.Busy > 0 })
 	for _, c := range conns {
 		_ = c.Close()
 	}
@@ -158,16 +158,17 @@ func TestNonMembersAreRejected(t *testing.T) {
 	other := newAuthority(t)
 	try := func(what string, cfg *tls.Config) error {
 		t.Helper()
-		cfg.InsecureSkipVerify = true //nolint:gosec // it is the stranger
+		cfg.InsecureSkipVerify = true //nolint:gosec // this client plays the non-member
 		c := tls.Client(n1.dial(), cfg)
-		defer c.Close() //nolint:errcheck // a test's
+		defer c.Close() //nolint:errcheck // test code
 		if err := c.SetDeadline(time.Now().Add(time.Minute)); err != nil {
 			t.Fatal(err)
 		}
 		if err := c.HandshakeContext(t.Context()); err != nil {
 			return err
 		}
-		// With TLS 1.3 the server's verdict comes after the client is done.
+		// With TLS 1.3, the server accepts or rejects the client after the client's handshake has
+		// finished.
 		_, err := io.ReadFull(c, make([]byte, 1))
 		if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
 			t.Errorf("%s: accepted", what)
@@ -204,7 +205,7 @@ func TestMisbehavingMember(t *testing.T) {
 		t.Helper()
 		c := tls.Client(n1.dial(), &tls.Config{
 			NextProtos: []string{gossip.ProtocolStore}, Certificates: []tls.Certificate{member},
-			InsecureSkipVerify: true, //nolint:gosec // a test's
+			InsecureSkipVerify: true, //nolint:gosec // test code
 		})
 		if err := c.HandshakeContext(t.Context()); err != nil {
 			t.Fatal(err)
@@ -239,7 +240,7 @@ func TestMisbehavingMember(t *testing.T) {
 		}
 		if _, err := io.Copy(io.Discard, bufio.NewReader(c)); err != nil {
 			if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
-				t.Errorf("%s: the stream is kept", what)
+				t.Errorf("%s: the stream was not closed", what)
 			}
 		}
 		_ = c.Close()
@@ -253,23 +254,23 @@ func TestReplayedDatagrams(t *testing.T) {
 	n2.stop()
 	n2.cfg.Network = tap
 	n2.start(n1.addr)
-	eventually(t, "they are together again", func() bool { return n1.alive() == 2 && n2.alive() == 2 })
-	eventually(t, "datagrams are caught", func() bool { return tap.count() > 20 })
+	eventually(t, "the nodes reconnect", func() bool { return n1.alive() == 2 && n2.alive() == 2 })
+	eventually(t, "datagrams are captured", func() bool { return tap.count() > 20 })
 	n2.stop()
-	eventually(t, "the death is noticed", func() bool { return n1.alive() == 1 })
+	eventually(t, "the failure is detected", func() bool { return n1.alive() == 1 })
 	// Replaying n2's datagrams does not bring it back to life.
 	u, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(n1.addr))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer u.Close() //nolint:errcheck // a test's
+	defer u.Close() //nolint:errcheck // test code
 	for _, p := range tap.all() {
 		_, _ = u.Write(p)
 	}
 	for range 50 {
 		n1.put("/registry/pods/default/time-passes", pod("time-passes", "1"))
 		if n1.alive() != 1 {
-			t.Fatal("replayed datagrams raise the dead")
+			t.Fatal("replayed datagrams revived a dead member")
 		}
 	}
 	n2.cfg.Network = nil
@@ -302,8 +303,7 @@ func (t *tap) all() [][]byte {
 
 func TestIdentityRotates(t *testing.T) {
 	a, n1, n2, _ := pair(t)
-	// A second authority is trusted beside the first, then certificates are of
-	// the second, then the first is dropped.
+	// Trust a second CA alongside the first, switch to its certificates, then drop the first CA.
 	b := newAuthority(t)
 	both := a.pool.Clone()
 	both.AddCert(b.cert)
@@ -329,13 +329,13 @@ func TestJoinHookGetsNonMembers(t *testing.T) {
 	n1 := newMachine(t, a, 1, "n1")
 	got := make(chan string, 1)
 	n1.cfg.Join = func(c net.Conn) {
-		defer c.Close() //nolint:errcheck // a test's
+		defer c.Close() //nolint:errcheck // test code
 		line, _ := bufio.NewReader(c).ReadString('\n')
 		got <- line
 	}
 	n1.start()
 	<-n1.agent.Ready()
-	c := tls.Client(n1.dial(), &tls.Config{RootCAs: a.pool, NextProtos: []string{gossip.ProtocolJoin}, InsecureSkipVerify: true}) //nolint:gosec // a test's
+	c := tls.Client(n1.dial(), &tls.Config{RootCAs: a.pool, NextProtos: []string{gossip.ProtocolJoin}, InsecureSkipVerify: true}) //nolint:gosec // test code
 	if err := c.HandshakeContext(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -367,12 +367,11 @@ func TestRunLeaksNothing(t *testing.T) {
 	}
 	awaitGoroutines(t, goroutines)
 	if now := openFiles(t); now > files {
-		t.Errorf("%d files are open, %d were", now, files)
+		t.Errorf("%d files are open, %d were open before", now, files)
 	}
 }
 
-// awaitGoroutines waits until no more than limit goroutines run, and returns how many
-// that is.
+// awaitGoroutines waits until at most limit goroutines are running, and returns their number.
 func awaitGoroutines(t *testing.T, limit int) int {
 	t.Helper()
 	eventually(t, "goroutines end", func() bool { return runtime.NumGoroutine() <= limit })

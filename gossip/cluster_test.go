@@ -17,7 +17,7 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// inBubble runs a test of a cluster where time is simulated.
+// inBubble runs a cluster test in simulated time.
 func inBubble(t *testing.T, nodes int, test func(t *testing.T, c *simulate.Cluster)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -87,7 +87,7 @@ func oneCluster(nodes []*simulate.Node) bool {
 	return true
 }
 
-// equal reports whether all nodes have one vector and one digest.
+// equal reports whether all nodes have the same version vector and digest.
 func equal(nodes []*simulate.Node) bool {
 	for _, n := range nodes[1:] {
 		if !n.Replica.Vector().Includes(nodes[0].Replica.Vector()) || !nodes[0].Replica.Vector().Includes(n.Replica.Vector()) ||
@@ -98,7 +98,7 @@ func equal(nodes []*simulate.Node) bool {
 	return true
 }
 
-// leaders returns the names of all nodes that lead by their own view.
+// leaders returns the names of all nodes that consider themselves the leader.
 func leaders(nodes []*simulate.Node) []string {
 	var out []string
 	for _, n := range nodes {
@@ -151,7 +151,7 @@ func TestCrashIsNoticed(t *testing.T) {
 			t.Fatal(err)
 		}
 		left := c.Nodes[1:]
-		suspect := await(t, 3*time.Second, "all suspect the dead", func() bool {
+		suspect := await(t, 3*time.Second, "all suspect the crashed node", func() bool {
 			for _, n := range left {
 				if stateOf(n, "n1") == gossip.StateAlive {
 					return false
@@ -159,7 +159,7 @@ func TestCrashIsNoticed(t *testing.T) {
 			}
 			return true
 		})
-		dead := await(t, 5*time.Second, "all declare it dead", func() bool {
+		dead := await(t, 5*time.Second, "all declare the crashed node dead", func() bool {
 			for _, n := range left {
 				if stateOf(n, "n1") != gossip.StateDead {
 					return false
@@ -171,10 +171,10 @@ func TestCrashIsNoticed(t *testing.T) {
 		// Simulated time is exact: a failed call confirms serf's report before the stream's silence
 		// limit is reached.
 		if suspect+dead >= 2400*time.Millisecond {
-			t.Error("a call does not confirm the death")
+			t.Error("detection was too slow: a failed call did not confirm the failure")
 		}
 		if got := leaders(left); len(got) != 1 || got[0] != "n2" {
-			t.Errorf("leaders %v, want the oldest left", got)
+			t.Errorf("leaders %v, want the oldest survivor", got)
 		}
 		if !oneCluster(left) {
 			t.Errorf("survivors are not one cluster: %s", states(left[0]))
@@ -204,22 +204,22 @@ func TestPartitionAndHeal(t *testing.T) {
 		start(t, c)
 		small, large := c.Nodes[:2], c.Nodes[2:]
 		c.Net.Partition(addrs(small)...)
-		await(t, 10*time.Second, "two clusters, a leader each", func() bool {
+		await(t, 10*time.Second, "each side has its own leader", func() bool {
 			return oneCluster(small) && oneCluster(large) && slices.Equal(leaders(c.Nodes), []string{"n1", "n3"})
 		})
 		for _, n := range c.Nodes {
 			put(t, n, "/registry/pods/own-"+n.Name, `{"a":1}`)
 			put(t, n, "/registry/pods/shared", fmt.Sprintf(`{"by":%q}`, n.Name))
 		}
-		await(t, 5*time.Second, "each side is equal", func() bool { return equal(small) && equal(large) })
+		await(t, 5*time.Second, "replicas on each side are equal", func() bool { return equal(small) && equal(large) })
 		if equal(c.Nodes) {
 			t.Error("the partition let changes through")
 		}
 		simulate.Pass(time.Minute)
 		c.Net.Heal()
-		took := await(t, 15*time.Second, "one cluster again", func() bool { return oneCluster(c.Nodes) })
+		took := await(t, 15*time.Second, "the cluster reunites", func() bool { return oneCluster(c.Nodes) })
 		took += await(t, 15*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
-		t.Logf("one cluster and equal after %v", took)
+		t.Logf("reunited and converged after %v", took)
 		if got := leaders(c.Nodes); len(got) != 1 || got[0] != "n1" {
 			t.Errorf("leaders %v, want the oldest", got)
 		}

@@ -15,23 +15,23 @@ func TestPauseIsASuspicionOnly(t *testing.T) {
 		start(t, c)
 		n2 := c.Nodes[1]
 		c.Net.PowerOff(n2.Addr.Addr())
-		await(t, 2*time.Second, "it is suspected", func() bool { return stateOf(c.Nodes[0], "n2") == gossip.StateSuspect })
+		await(t, 2*time.Second, "the paused node is suspected", func() bool { return stateOf(c.Nodes[0], "n2") == gossip.StateSuspect })
 		if !strings.HasPrefix(leaders(c.Nodes)[0], "n1") {
 			t.Errorf("leaders %v", leaders(c.Nodes))
 		}
-		simulate.Pass(500 * time.Millisecond) // 1.5 s in all
+		simulate.Pass(500 * time.Millisecond) // 1.5 s in total
 		c.Net.PowerOn(n2.Addr.Addr())
 		deadline := time.Now().Add(20 * time.Second)
 		for time.Now().Before(deadline) {
 			for _, n := range c.Nodes {
 				if strings.Contains(states(n), string(gossip.StateDead)) {
-					t.Fatalf("%s has %s", n.Name, states(n))
+					t.Fatalf("%s sees %s", n.Name, states(n))
 				}
 			}
 			simulate.Pass(10 * time.Millisecond)
 		}
 		if !oneCluster(c.Nodes) {
-			t.Errorf("n1 has %s", states(c.Nodes[0]))
+			t.Errorf("n1 sees %s", states(c.Nodes[0]))
 		}
 	})
 }
@@ -44,15 +44,15 @@ func TestKilledDaemonComesBack(t *testing.T) {
 		if err := n1.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 200*time.Millisecond, "reset streams are a suspicion", func() bool {
+		await(t, 200*time.Millisecond, "reset streams make the node suspect", func() bool {
 			return stateOf(c.Nodes[1], "n1") == gossip.StateSuspect && stateOf(c.Nodes[2], "n1") == gossip.StateSuspect
 		})
 		simulate.Pass(300 * time.Millisecond)
-		// It comes back with its replica and dials the addresses in the member records.
+		// The node restarts with its replica and dials the addresses in the member records.
 		if err := n1.Start(); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 10*time.Second, "it is back", func() bool { return oneCluster(c.Nodes) })
+		await(t, 10*time.Second, "the node rejoins", func() bool { return oneCluster(c.Nodes) })
 		if got := leaders(c.Nodes); len(got) != 1 || got[0] != "n2" {
 			t.Errorf("leaders %v, want n2: n1 has a new start time", got)
 		}
@@ -69,7 +69,7 @@ func TestKilledDaemonIsDead(t *testing.T) {
 			t.Fatal(err)
 		}
 		left := c.Nodes[1:]
-		took := await(t, 10*time.Second, "all declare it dead", func() bool {
+		took := await(t, 10*time.Second, "all declare the killed node dead", func() bool {
 			for _, n := range left {
 				if stateOf(n, "n1") != gossip.StateDead {
 					return false
@@ -82,7 +82,7 @@ func TestKilledDaemonIsDead(t *testing.T) {
 			t.Error("a restarting daemon would be declared dead")
 		}
 		if got := leaders(left); len(got) != 1 || got[0] != "n2" {
-			t.Errorf("leaders %v, want the oldest left", got)
+			t.Errorf("leaders %v, want the oldest survivor", got)
 		}
 	})
 }
@@ -105,7 +105,7 @@ func TestMostDieAtOnce(t *testing.T) {
 					}
 				}
 				left := c.Nodes[size.crash:]
-				took := await(t, time.Minute, "the crashed are dead", func() bool {
+				took := await(t, time.Minute, "the crashed nodes are declared dead", func() bool {
 					for _, n := range left {
 						if strings.Count(states(n), string(gossip.StateDead)) != size.crash {
 							return false
@@ -115,17 +115,17 @@ func TestMostDieAtOnce(t *testing.T) {
 				})
 				t.Logf("dead after %v", took)
 				if took > size.within {
-					t.Errorf("known after %v", took)
+					t.Errorf("detection took too long: %v", took)
 				}
 				if got := leaders(left); len(got) != 1 || got[0] != left[0].Name {
-					t.Errorf("leaders %v, want the oldest left", got)
+					t.Errorf("leaders %v, want the oldest survivor", got)
 				}
 				for _, m := range left[0].Agent.Members() {
 					if silent := m.Silent.Sub(began); m.State == gossip.StateDead && (silent < -time.Second || silent > took) {
-						t.Errorf("%s is silent since %v after the crash", m.Name, silent)
+						t.Errorf("%s is recorded as silent from %v after the crash", m.Name, silent)
 					}
 					if m.State == gossip.StateAlive && !m.Silent.IsZero() {
-						t.Errorf("%s is alive, and silent since %v", m.Name, m.Silent)
+						t.Errorf("%s is alive but recorded as silent since %v", m.Name, m.Silent)
 					}
 				}
 			})
@@ -156,25 +156,25 @@ func TestRestartedNodeKnowsTheDead(t *testing.T) {
 		if err := n3.Start(); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 10*time.Second, "ready alone", func() bool { return isReady(n3) })
+		await(t, 10*time.Second, "n3 becomes ready alone", func() bool { return isReady(n3) })
 		if got := states(n3); got != "n1=dead n2=dead n3=alive" {
-			t.Errorf("n3 has %s", got)
+			t.Errorf("n3 sees %s", got)
 		}
 		if got := leaders(running(c)); len(got) != 1 {
 			t.Errorf("leaders %v", got)
 		}
 		for _, m := range n3.Agent.Members() {
 			if m.Name == "n1" && (!m.Unheard || m.Number != 1) {
-				t.Errorf("member %+v, want it unheard of, with its number", m)
+				t.Errorf("member %+v, want Unheard set and number 1", m)
 			}
 		}
-		// Another comes back much later, with no seed either.
+		// Another node restarts much later, also without a seed.
 		simulate.Pass(10 * time.Minute)
 		c.Nodes[1].PowerOn()
 		if err := c.Nodes[1].Start(); err != nil {
 			t.Fatal(err)
 		}
-		took := await(t, 20*time.Second, "two are whole", func() bool { return oneCluster(running(c)) })
+		took := await(t, 20*time.Second, "the two nodes form a cluster", func() bool { return oneCluster(running(c)) })
 		t.Logf("found each other after %v", took)
 	})
 }
@@ -195,7 +195,7 @@ func TestRestartWindow(t *testing.T) {
 		if err := n1.Agent.Restarting(30 * time.Second); err != nil {
 			t.Fatal(err)
 		}
-		await(t, time.Second, "the lead is given up", func() bool {
+		await(t, time.Second, "leadership moves to n2", func() bool {
 			l := leaders(c.Nodes)
 			return len(l) == 1 && l[0] == "n2"
 		})
@@ -209,11 +209,11 @@ func TestRestartWindow(t *testing.T) {
 			}
 			simulate.Pass(100 * time.Millisecond)
 		}
-		await(t, 3*time.Second, "the window ends", func() bool { return stateOf(c.Nodes[1], "n1") == gossip.StateDead })
+		await(t, 3*time.Second, "the restart window ends", func() bool { return stateOf(c.Nodes[1], "n1") == gossip.StateDead })
 		if err := n1.Start(c.Nodes[1].Addr); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 10*time.Second, "it is back", func() bool { return oneCluster(c.Nodes) })
+		await(t, 10*time.Second, "the node rejoins", func() bool { return oneCluster(c.Nodes) })
 	})
 }
 
@@ -233,13 +233,13 @@ func TestRestartWindowByAnotherClock(t *testing.T) {
 				if err := n1.Agent.Restarting(30 * time.Second); err != nil {
 					t.Fatal(err)
 				}
-				await(t, time.Second, "the restart is known", func() bool { return stateOf(n2, "n1") == gossip.StateRestarting })
+				await(t, time.Second, "n2 learns of the restart", func() bool { return stateOf(n2, "n1") == gossip.StateRestarting })
 				if err := n1.Kill(); err != nil {
 					t.Fatal(err)
 				}
-				took := await(t, 40*time.Second, "the window ends", func() bool { return stateOf(n2, "n1") == gossip.StateDead })
+				took := await(t, 40*time.Second, "the restart window ends", func() bool { return stateOf(n2, "n1") == gossip.StateDead })
 				if took < 25*time.Second {
-					t.Errorf("the window of 30 s took %v", took)
+					t.Errorf("the 30 s restart window lasted %v", took)
 				}
 			})
 		})

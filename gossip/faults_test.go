@@ -24,7 +24,7 @@ func TestRandomFaults(t *testing.T) {
 	for _, seed := range seeds {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			inBubble(t, 5, func(t *testing.T, c *simulate.Cluster) {
-				f := &faults{t: t, c: c, rng: rand.New(rand.NewPCG(seed, 7)), acked: map[string]bool{}} //nolint:gosec // chances are to be repeatable
+				f := &faults{t: t, c: c, rng: rand.New(rand.NewPCG(seed, 7)), acked: map[string]bool{}} //nolint:gosec // the random sequence must be reproducible
 				c.Net.Lose(0.02)
 				start(t, c)
 				writeMemberRecords(t, c.Nodes[0], c.Nodes...)
@@ -46,7 +46,7 @@ type faults struct {
 	wrote int
 }
 
-// step does something to the cluster, writes, and lets time pass.
+// step injects a random fault or repair, writes, and advances time.
 func (f *faults) step() {
 	n := f.c.Nodes[f.rng.IntN(len(f.c.Nodes))]
 	switch action := f.rng.IntN(8); {
@@ -85,7 +85,7 @@ func (f *faults) must(err error) {
 	}
 }
 
-// heal brings everything back and checks that it is well.
+// heal repairs all faults and checks that the cluster recovers.
 func (f *faults) heal() {
 	t, c := f.t, f.c
 	c.Net.Heal()
@@ -96,10 +96,10 @@ func (f *faults) heal() {
 			f.must(n.Start())
 		}
 	}
-	took := await(t, time.Minute, "one cluster", func() bool { return oneCluster(c.Nodes) })
-	took += await(t, time.Minute, "one content", func() bool { return equal(c.Nodes) })
-	t.Logf("well again after %v, %d writes", took, f.wrote)
-	await(t, 5*time.Second, "one leader", func() bool {
+	took := await(t, time.Minute, "the cluster reunites", func() bool { return oneCluster(c.Nodes) })
+	took += await(t, time.Minute, "replicas are equal", func() bool { return equal(c.Nodes) })
+	t.Logf("recovered after %v, %d writes", took, f.wrote)
+	await(t, 5*time.Second, "there is one leader", func() bool {
 		if len(leaders(c.Nodes)) != 1 {
 			return false
 		}
@@ -119,7 +119,7 @@ func (f *faults) heal() {
 	for _, n := range c.Nodes {
 		for _, m := range n.Agent.Status().Members {
 			if m.State != gossip.StateAlive || m.Differs {
-				t.Errorf("%s has %+v", n.Name, m)
+				t.Errorf("%s sees %+v", n.Name, m)
 			}
 		}
 	}

@@ -56,7 +56,7 @@ func newAuthority(t *testing.T) *authority {
 	return a
 }
 
-// machineOf is how certificates name a node's machine.
+// machineOf returns the name that certificates use for a node's machine.
 func machineOf(node string) string { return "machine of " + node }
 
 // issue returns a certificate for name.
@@ -78,7 +78,7 @@ func (a *authority) issue(t *testing.T, name string) *tls.Certificate {
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// identity is an Identity of a configuration that tests may change.
+// identity is an Identity whose configuration tests can change.
 type identity struct {
 	mu   sync.Mutex
 	cert *tls.Certificate
@@ -106,11 +106,11 @@ type machine struct {
 	identity *identity
 	storeCfg store.Config
 	cfg      gossip.Config
-	shared   bool // its history is that of the others
+	shared   bool // shares one history with the other members
 
 	store *store.Store
 	agent *gossip.Agent
-	stop  func() // stops it, once
+	stop  func() // stops the machine; idempotent
 	done  chan error
 }
 
@@ -119,16 +119,16 @@ func newMachine(t *testing.T, a *authority, number int, name string) *machine {
 	m := &machine{t: t, name: name, addr: loopback.Addr(t), fs: vfs.NewMem(), identity: &identity{}}
 	m.identity.set(a.issue(t, name), a.pool)
 	m.storeCfg = store.DefaultConfig("store")
-	m.storeCfg.FS, m.storeCfg.Node = m.fs, crdt.NodeNumber(number) //nolint:gosec // a test's
+	m.storeCfg.FS, m.storeCfg.Node = m.fs, crdt.NodeNumber(number) //nolint:gosec // test code
 	m.storeCfg.BallastBytes, m.storeCfg.MinFreeBytes = 0, 0
 	m.storeCfg.Fingerprint = name
 	m.cfg = gossip.DefaultConfig()
-	m.cfg.Name, m.cfg.Number = name, crdt.NodeNumber(number) //nolint:gosec // a test's
+	m.cfg.Name, m.cfg.Number = name, crdt.NodeNumber(number) //nolint:gosec // test code
 	m.cfg.Machine = machineOf(name)
 	m.cfg.Cluster, m.cfg.Version = "test", "v1.2.3"
 	m.cfg.Bind, m.cfg.Identity = m.addr, m.identity.get
 	m.cfg.Keys = [][]byte{make([]byte, 32)}
-	m.cfg.AckWait = 20 * time.Second // what is slow here is the machine
+	m.cfg.AckWait = 20 * time.Second // the test machine may be slow
 	if os.Getenv("MOOT_GOSSIP_LOG") != "" {
 		m.cfg.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node", name)
 		m.storeCfg.Log = m.cfg.Log
@@ -217,7 +217,7 @@ func (m *machine) alive() int {
 	return n
 }
 
-// eventually waits until cond holds. The limit is for a test that would hang.
+// eventually waits until cond holds. The timeout only keeps a test from hanging.
 func eventually(t *testing.T, what string, cond func() bool) {
 	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
@@ -232,7 +232,7 @@ func eventually(t *testing.T, what string, cond func() bool) {
 	}
 }
 
-// agreed reports whether the stores of all are the same.
+// agreed reports whether all machines have identical stores.
 func agreed(all ...*machine) bool {
 	for _, m := range all[1:] {
 		if m.store.Digest() != all[0].store.Digest() || !m.store.Vector().Includes(all[0].store.Vector()) || !all[0].store.Vector().Includes(m.store.Vector()) {

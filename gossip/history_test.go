@@ -31,7 +31,7 @@ func sharing(t *testing.T) []*machine {
 	return all
 }
 
-// sameRevisions reports whether all are at one place in one history.
+// sameRevisions reports whether all machines are at the same position in the same history.
 func sameRevisions(all ...*machine) bool {
 	want := all[0].store.Position()
 	for _, m := range all {
@@ -52,10 +52,10 @@ func TestMembersShareOneHistory(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := next.get("/registry/pods/one"); got != fmt.Sprint(i) {
-			t.Fatalf("%s reads %s after %d was written through another", next.name, got, i)
+			t.Fatalf("%s reads %s after %d was written through another node", next.name, got, i)
 		}
 	}
-	// What is read on one is updated on the next.
+	// Read an object on one node and update it on the next.
 	for i := range 30 {
 		r, err := all[i%3].store.Range(t.Context(), store.RangeRequest{Key: []byte("/registry/pods/one")})
 		if err != nil {
@@ -66,7 +66,7 @@ func TestMembersShareOneHistory(t *testing.T) {
 			Then: []store.Op{{Kind: store.OpPut, Key: r.KVs[0].Key, Value: []byte("x")}},
 		})
 		if err != nil || !res.Succeeded {
-			t.Fatalf("an update of what was just read: %+v, %v", res, err)
+			t.Fatalf("update of the object just read: %+v, %v", res, err)
 		}
 		if err := all[(i+1)%3].store.Fresh(t.Context()); err != nil {
 			t.Fatal(err)
@@ -78,7 +78,7 @@ func TestMembersShareOneHistory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, "all are at one revision", func() bool { return sameRevisions(all...) && agreed(all...) })
+	eventually(t, "all nodes have the same revision", func() bool { return sameRevisions(all...) && agreed(all...) })
 }
 
 // Without the leader, the others keep writing. It catches up when it returns.
@@ -89,7 +89,7 @@ func TestSharedHistorySurvivesTheLeader(t *testing.T) {
 	all[1].put("/registry/pods/after", "1")
 	all[2].put("/registry/pods/after", "2")
 	all[0].start(all[1].addr)
-	eventually(t, "it is back", func() bool { return sameRevisions(all...) && all[0].get("/registry/pods/after") == "2" })
+	eventually(t, "the old leader catches up", func() bool { return sameRevisions(all...) && all[0].get("/registry/pods/after") == "2" })
 }
 
 // Members that assigned their own revisions switch to one history, with all their data, once all
@@ -113,10 +113,10 @@ func TestSeparateHistoriesBecomeOne(t *testing.T) {
 		m.shared = true
 		m.start(all[(i+1)%3].addr)
 		for k := range 20 {
-			all[k%3].put(fmt.Sprintf("/registry/pods/%d-%d", i, k), "1") // old and new side by side
+			all[k%3].put(fmt.Sprintf("/registry/pods/%d-%d", i, k), "1") // old and new members run side by side
 		}
 	}
-	eventually(t, "they share one history", func() bool { return sameRevisions(all...) && agreed(all...) })
+	eventually(t, "the nodes share one history", func() bool { return sameRevisions(all...) && agreed(all...) })
 	for i := range 3 {
 		for k := range 20 {
 			if all[0].get(fmt.Sprintf("/registry/pods/%d-%d", i, k)) != "1" {
@@ -156,13 +156,13 @@ func TestOlderMemberReturns(t *testing.T) {
 	others[1].put("/registry/pods/new", "1")
 
 	late.start(others[0].addr)
-	eventually(t, "each has what the others wrote", func() bool {
+	eventually(t, "each node has the others' writes", func() bool {
 		return agreed(all...) && late.get("/registry/pods/new") == "1" && others[2].get("/registry/pods/late") == "1"
 	})
 	for i := range 40 {
 		all[i%4].put(fmt.Sprintf("/registry/pods/mixed-%d", i), "1")
 	}
-	eventually(t, "stores are equal with a member of before among them", func() bool { return agreed(all...) })
+	eventually(t, "stores are equal, including the older member's", func() bool { return agreed(all...) })
 
 	late.stop()
 	late.shared = true

@@ -25,9 +25,9 @@ func TestOtherMajorVersionIsRefused(t *testing.T) {
 			t.Errorf("run ended with %v", err)
 		}
 		c.Nodes[2].Agent = nil
-		await(t, 5*time.Second, "the others are a cluster", func() bool { return oneCluster(c.Nodes[:2]) })
+		await(t, 5*time.Second, "the other nodes form a cluster", func() bool { return oneCluster(c.Nodes[:2]) })
 		if got := states(c.Nodes[0]); got != "n1=alive n2=alive" {
-			t.Errorf("n1 has %s", got)
+			t.Errorf("n1 sees %s", got)
 		}
 	})
 }
@@ -47,7 +47,7 @@ func TestYoungerMemberWithTheSameNameIsRefused(t *testing.T) {
 		twin.Agent = nil
 		simulate.Pass(5 * time.Second)
 		if !oneCluster(running(c)) {
-			t.Errorf("n1 has %s", states(c.Nodes[0]))
+			t.Errorf("n1 sees %s", states(c.Nodes[0]))
 		}
 	})
 }
@@ -64,7 +64,7 @@ func TestNodeMovesToAnotherAddress(t *testing.T) {
 		if err := moved.Start(c.Nodes[0].Addr); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 30*time.Second, "it is known at its new address", func() bool {
+		await(t, 30*time.Second, "the node is known at its new address", func() bool {
 			return oneCluster([]*simulate.Node{c.Nodes[0], c.Nodes[1], moved})
 		})
 	})
@@ -85,11 +85,11 @@ func TestKeysRotate(t *testing.T) {
 		simulate.Pass(30 * time.Second)
 		for _, n := range c.Nodes {
 			if !oneCluster(c.Nodes) {
-				t.Errorf("%s has %s", n.Name, states(n))
+				t.Errorf("%s sees %s", n.Name, states(n))
 			}
 		}
 		if err := c.Nodes[0].Agent.SetKeys([][]byte{{1}}); err == nil {
-			t.Error("a short key is taken")
+			t.Error("a short key was accepted")
 		}
 	})
 }

@@ -39,7 +39,7 @@ func TestIncarnations(t *testing.T) {
 	rewrite := func(m *machine) crdt.Origin {
 		t.Helper()
 		if err := m.agent.CatchUp(t.Context()); err != nil {
-			t.Log(err) // a member that has just gone
+			t.Log(err) // a member may have just stopped
 		}
 		m.put("/registry/x/"+m.name, fmt.Sprint(m.store.Revision()))
 		return m.store.Origin()
@@ -52,7 +52,7 @@ func TestIncarnations(t *testing.T) {
 	n3.start(n1.addr)
 	together(all...)
 	if got := rewrite(n3); got != first {
-		t.Errorf("all were asked, and the incarnation is %s instead of %s", got, first)
+		t.Errorf("all members were asked, but the incarnation is %s, want %s", got, first)
 	}
 
 	n2.stop()
@@ -62,7 +62,7 @@ func TestIncarnations(t *testing.T) {
 	eventually(t, "n3 is back", func() bool { return n1.alive() == 2 && n3.alive() == 2 && agreed(n1, n3) })
 	second := rewrite(n3)
 	if second == first {
-		t.Error("n2 was not asked, and the incarnation is the same")
+		t.Error("n2 was not asked, but the incarnation did not change")
 	}
 	eventually(t, "the incarnation is known", func() bool {
 		for _, m := range n1.agent.Members() {
@@ -76,7 +76,7 @@ func TestIncarnations(t *testing.T) {
 	n2.start(n1.addr)
 	together(all...)
 	if got := rewrite(n3); got != second {
-		t.Errorf("incarnation %s instead of %s", got, second)
+		t.Errorf("incarnation %s, want %s", got, second)
 	}
 	together(all...)
 }

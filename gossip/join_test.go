@@ -28,10 +28,10 @@ import (
 func object(rng *rand.Rand, i, size int) []byte {
 	random := make([]byte, size*3/8)
 	for j := range random {
-		random[j] = byte(rng.Uint32()) //nolint:gosec // a test's
+		random[j] = byte(rng.Uint32()) //nolint:gosec // test code
 	}
 	text := base64.StdEncoding.EncodeToString(random)
-	uid := rand.New(rand.NewPCG(uint64(i), 3)) //nolint:gosec // a test's
+	uid := rand.New(rand.NewPCG(uint64(i), 3)) //nolint:gosec // test code
 	head := fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"object-%d","namespace":"default","uid":"%08x-%04x-4000-8000-%012x","resourceVersion":"1"},"data":{"random":%q,"plain":"`,
 		i, uid.Uint32(), uid.Uint32()>>16, uid.Uint64()>>16, text)
 	plain := bytes.Repeat([]byte("listen 0.0.0.0:8080; upstream backend; "), size)
@@ -65,17 +65,16 @@ func TestJoin(t *testing.T) {
 	if first.store.Digest() != second.store.Digest() {
 		t.Errorf("digests differ: %v, %v", first.store.Digest(), second.store.Digest())
 	}
-	t.Logf("%d objects of 5 KB joined in %.2f s with %.2f s of processor time on both sides, %.0f MB written to disk", count, took.Seconds(), spent.Seconds(), float64(diskWrites(t)-written)/1e6)
+	t.Logf("%d objects of 5 KB copied in %.2f s with %.2f s of CPU time on both sides, %.0f MB written to disk", count, took.Seconds(), spent.Seconds(), float64(diskWrites(t)-written)/1e6)
 	repair(t, first, second, sent)
 }
 
-// repair changes 100 objects while the second machine is down, and measures what
-// crosses the streams, before TLS, until it has them: all but the objects
-// themselves counts as metadata.
+// repair changes 100 objects while the second machine is down, and measures the stream traffic,
+// before TLS, until that machine has them. Everything except the objects counts as metadata.
 func repair(t *testing.T, first, second *machine, sent *meter) {
 	t.Helper()
 	second.stop()
-	rng := rand.New(rand.NewPCG(2, 2)) //nolint:gosec // a test's
+	rng := rand.New(rand.NewPCG(2, 2)) //nolint:gosec // test code
 	values, keys := 0, 0
 	for i := range 100 {
 		value := object(rng, i, 5000)
@@ -88,13 +87,13 @@ func repair(t *testing.T, first, second *machine, sent *meter) {
 	began := time.Now()
 	eventually(t, "differences are repaired", func() bool { return agreed(first, second) })
 	took, rest := time.Since(began), sent.bytes.Load()-before-int64(values)
-	t.Logf("100 differences repaired in %.2f s: %d bytes of objects, %d bytes else; the keys alone have %d", took.Seconds(), values, rest, keys)
+	t.Logf("100 differences repaired in %.2f s: %d bytes of objects, %d bytes of metadata; the keys alone are %d bytes", took.Seconds(), values, rest, keys)
 	if rest > 10_000 {
-		t.Errorf("100 differences cost %d bytes beside the objects, at most 10,000 are promised", rest)
+		t.Errorf("100 differences cost %d bytes of metadata, want at most 10,000", rest)
 	}
 }
 
-// meter is real sockets that count what replication streams carry.
+// meter is a network of real sockets that counts the bytes on replication streams.
 type meter struct {
 	gossip.Network
 	bytes atomic.Int64
@@ -135,12 +134,12 @@ func (c *meteredConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// diskWrites returns the bytes that this process has had written to disk.
+// diskWrites returns the number of bytes that this process has written to disk.
 func diskWrites(t *testing.T) int64 {
 	t.Helper()
 	b, err := os.ReadFile("/proc/self/io")
 	if err != nil {
-		t.Logf("bytes written are not known: %v", err)
+		t.Logf("cannot determine the bytes written: %v", err)
 		return 0
 	}
 	for line := range strings.Lines(string(b)) {
@@ -152,7 +151,7 @@ func diskWrites(t *testing.T) int64 {
 	return 0
 }
 
-// processorTime is what this process has used.
+// processorTime returns the CPU time that this process has used.
 func processorTime(t *testing.T) time.Duration {
 	t.Helper()
 	var u syscall.Rusage
@@ -170,7 +169,7 @@ func fill(t *testing.T, m *machine, count int) {
 	const writers = 64
 	for w := range writers {
 		group.Go(func() {
-			rng := rand.New(rand.NewPCG(1, uint64(w))) //nolint:gosec // a test's
+			rng := rand.New(rand.NewPCG(1, uint64(w))) //nolint:gosec // test code
 			for i := w; i < count; i += writers {
 				key := fmt.Appendf(nil, "/registry/configmaps/default/object-%d", i)
 				if _, err := m.store.Txn(t.Context(), store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: key, Value: object(rng, i, 5000)}}}); err != nil {

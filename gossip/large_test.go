@@ -8,7 +8,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// Every object that a store accepts replicates, also if two stores have changed it.
+// Every object that a store accepts replicates, even if two stores have changed it.
 func TestLargestObjects(t *testing.T) {
 	all := threeMachines(t)
 	large := strings.Repeat("x", store.MaxRequestBytes-1000)
@@ -19,7 +19,7 @@ func TestLargestObjects(t *testing.T) {
 	for _, m := range all[:2] {
 		m.put("/registry/pods/default/p0", pod("p", large+m.name))
 	}
-	eventually(t, "stores agree on what both changed", func() bool { return agreed(all...) })
+	eventually(t, "stores agree on the object that both changed", func() bool { return agreed(all...) })
 	if got := all[2].get("/registry/pods/default/p0"); len(got) < len(large) {
 		t.Errorf("%d bytes arrived", len(got))
 	}

@@ -19,11 +19,11 @@ func TestLeaveHandsOver(t *testing.T) {
 		await(t, 5*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
 		left := make(chan error, 1)
 		go func() { left <- n1.Agent.Leave(t.Context()) }()
-		took := await(t, time.Second, "the lead moves", func() bool {
+		took := await(t, time.Second, "leadership moves", func() bool {
 			l := leaders(c.Nodes)
 			return len(l) == 1 && l[0] == "n2"
 		})
-		t.Logf("the lead moved after %v", took)
+		t.Logf("leadership moved after %v", took)
 		if err := <-left; err != nil {
 			t.Fatal(err)
 		}
@@ -31,12 +31,12 @@ func TestLeaveHandsOver(t *testing.T) {
 			t.Fatal(err)
 		}
 		rest := c.Nodes[1:]
-		await(t, 5*time.Second, "it has left", func() bool {
+		await(t, 5*time.Second, "the node has left", func() bool {
 			return stateOf(rest[0], "n1") == gossip.StateLeft && stateOf(rest[1], "n1") == gossip.StateLeft
 		})
 		simulate.Pass(time.Minute)
 		if got := states(rest[0]); got != "n1=left n2=alive n3=alive" {
-			t.Errorf("n2 has %s", got)
+			t.Errorf("n2 sees %s", got)
 		}
 		if values, err := rest[0].Replica.List(t.Context(), "/moot/members/"); err != nil || len(values) != 2 {
 			t.Errorf("member records are %v, %v", values, err)
@@ -44,7 +44,7 @@ func TestLeaveHandsOver(t *testing.T) {
 	})
 }
 
-// TestLeaveThatFails: a node that could not hand over stays, and leads again.
+// TestLeaveThatFails checks that a node that cannot hand over stays in the cluster and leads again.
 func TestLeaveThatFails(t *testing.T) {
 	inBubble(t, 2, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
@@ -56,11 +56,11 @@ func TestLeaveThatFails(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		if err := n1.Agent.Leave(ctx); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("leave without anyone to hand over to: %v", err)
+			t.Fatalf("leave with no member to hand over to: %v", err)
 		}
-		await(t, 5*time.Second, "it leads", func() bool { return slices.Equal(leaders(c.Nodes[:1]), []string{"n1"}) })
+		await(t, 5*time.Second, "n1 leads again", func() bool { return slices.Equal(leaders(c.Nodes[:1]), []string{"n1"}) })
 		c.Net.Heal()
-		await(t, 30*time.Second, "both are there", func() bool { return oneCluster(c.Nodes) && equal(c.Nodes) })
+		await(t, 30*time.Second, "both nodes are connected and equal", func() bool { return oneCluster(c.Nodes) && equal(c.Nodes) })
 	})
 }
 
@@ -74,20 +74,20 @@ func TestRemove(t *testing.T) {
 		if err := c.Nodes[2].Crash(); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 5*time.Second, "it is dead", func() bool {
+		await(t, 5*time.Second, "the node is declared dead", func() bool {
 			return stateOf(c.Nodes[0], "n3") == gossip.StateDead && stateOf(c.Nodes[1], "n3") == gossip.StateDead
 		})
 		if err := c.Nodes[0].Agent.Remove(t.Context(), "n3"); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 5*time.Second, "it is removed everywhere", func() bool {
+		await(t, 5*time.Second, "the node is removed everywhere", func() bool {
 			return stateOf(c.Nodes[0], "n3") == gossip.StateLeft && stateOf(c.Nodes[1], "n3") == gossip.StateLeft
 		})
 	})
 }
 
-// A member that was just stopped, or just crashed, can be removed at once; one that
-// only announced a restart and still runs cannot.
+// A member that has just stopped or crashed can be removed immediately. A member that has announced
+// a restart but is still running cannot.
 func TestRemoveJustStopped(t *testing.T) {
 	for what, end := range map[string]func(*simulate.Node) error{"stopped": (*simulate.Node).Kill, "crashed": (*simulate.Node).Crash} {
 		t.Run(what, func(t *testing.T) {
@@ -98,7 +98,7 @@ func TestRemoveJustStopped(t *testing.T) {
 				if err := n3.Agent.Restarting(time.Minute); err != nil {
 					t.Fatal(err)
 				}
-				await(t, time.Second, "the restart is known", func() bool { return stateOf(n1, "n3") == gossip.StateRestarting })
+				await(t, time.Second, "n1 learns of the restart", func() bool { return stateOf(n1, "n3") == gossip.StateRestarting })
 				if err := n1.Agent.CheckDead(t.Context(), "n3"); !errors.Is(err, gossip.ErrLive) {
 					t.Errorf("removing a member that still runs: %v", err)
 				}
@@ -108,7 +108,7 @@ func TestRemoveJustStopped(t *testing.T) {
 				if err := errors.Join(n1.Agent.CheckDead(t.Context(), "n3"), n1.Agent.Remove(t.Context(), "n3")); err != nil {
 					t.Fatal(err)
 				}
-				await(t, 10*time.Second, "it is removed everywhere", func() bool {
+				await(t, 10*time.Second, "the node is removed everywhere", func() bool {
 					return stateOf(n1, "n3") == gossip.StateLeft && stateOf(c.Nodes[1], "n3") == gossip.StateLeft
 				})
 			})

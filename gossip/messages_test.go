@@ -23,7 +23,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 	same := func(got, want any, err error) {
 		t.Helper()
 		if err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("read %+v, %v, wrote %+v", got, err, want)
+			t.Errorf("decoded %+v, %v; want %+v", got, err, want)
 		}
 	}
 	h := hello{Mode: modeTail, Cluster: "c", Name: "n", Self: seniority{9, time.Hour}, Lead: seniority{1, 1<<63 - 1}}
@@ -40,7 +40,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 	same(gotBeat, b, err)
 }
 
-// FuzzMessages feeds every decoder what a peer could send.
+// FuzzMessages feeds arbitrary peer input to every decoder.
 func FuzzMessages(f *testing.F) {
 	v := crdt.Vector{1: 5}
 	for k, b := range map[wire.Kind][]byte{
@@ -65,8 +65,8 @@ func FuzzMessages(f *testing.F) {
 	})
 }
 
-// TestMessagesOfFormat1 reads what commit 2219adc wrote, which members of that version
-// still send, and writes the same for them.
+// TestMessagesOfFormat1 decodes messages written by commit 2219adc, which members of that version
+// still send, and checks that this version encodes them identically.
 func TestMessagesOfFormat1(t *testing.T) {
 	v := crdt.Vector{1: 5, 1 << 60: 1 << 40}
 	const vector = "18020000000000000001051000000000000000808080808020"
@@ -101,10 +101,10 @@ func TestMessagesOfFormat1(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := c.decode(sent); err != nil || !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%s is read as %+v, %v", name, got, err)
+			t.Errorf("%s decodes to %+v, %v", name, got, err)
 		}
 		if got := body(c.want); !bytes.Equal(got, sent) {
-			t.Errorf("%s is written as %x", name, got)
+			t.Errorf("%s encodes to %x", name, got)
 		}
 	}
 }

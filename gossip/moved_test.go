@@ -12,12 +12,12 @@ import (
 	"github.com/mootkube/moot/gossip/simulate"
 )
 
-// move gives a node that is down another address.
+// move changes the address of a stopped node.
 func move(n *simulate.Node, to string) {
 	n.Addr = netip.AddrPortFrom(netip.MustParseAddr(to), simulate.Port)
 }
 
-// All nodes were switched off, and have other addresses in another building.
+// All nodes are switched off and restart with new addresses, as after a move to another building.
 func TestClusterMoves(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		start(t, c)
@@ -35,12 +35,12 @@ func TestClusterMoves(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		await(t, 10*time.Second, "they are one cluster", func() bool { return oneCluster(c.Nodes) })
+		await(t, 10*time.Second, "cluster forms", func() bool { return oneCluster(c.Nodes) })
 	})
 }
 
-// aliased is a network on which one node answers at a second address, by which it
-// is not known.
+// aliased is a network in which one node also answers at a second address that it does not
+// advertise.
 type aliased struct {
 	gossip.Network
 	alias, to netip.AddrPort
@@ -76,15 +76,15 @@ func TestSeedOfAConnectedMember(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		await(t, 10*time.Second, "they are one cluster", func() bool { return oneCluster(c.Nodes) })
+		await(t, 10*time.Second, "cluster forms", func() bool { return oneCluster(c.Nodes) })
 		simulate.Pass(10 * time.Second)
 		before := n.dialed.Load()
 		simulate.Pass(10 * time.Minute)
 		if dials := n.dialed.Load() - before; dials > 3*11 {
-			t.Errorf("three members called the address %d times within ten minutes", dials)
+			t.Errorf("three members dialed the address %d times within ten minutes", dials)
 		}
 		if !oneCluster(c.Nodes) {
-			t.Errorf("n1 has %s", states(c.Nodes[0]))
+			t.Errorf("n1 sees %s", states(c.Nodes[0]))
 		}
 	})
 }

@@ -79,10 +79,10 @@ func TestTagsRoundTrip(t *testing.T) {
 		t.Errorf("tags take %d bytes of 512", size)
 	}
 	if got := parseMetadata(c.tags()); got != c {
-		t.Errorf("read %+v, wrote %+v", got, c)
+		t.Errorf("decoded %+v, want %+v", got, c)
 	}
 	if got := parseMetadata(map[string]string{tagNumber: "zzzzzzzz", tagStartTime: "-", tagAPI: "x", tagRestart: "?"}); got != (metadata{}) {
-		t.Errorf("malformed tags read as %+v", got)
+		t.Errorf("malformed tags decode to %+v", got)
 	}
 }
 
@@ -120,12 +120,12 @@ func TestGraphIsConnected(t *testing.T) {
 		}
 		again := tn.choose(time.Unix(1, 0), name, others, mesh, degree)
 		if !reflect.DeepEqual(again, edges[name]) {
-			t.Fatalf("%s changes whom it tails before its time", name)
+			t.Fatalf("%s changed the peers it tails too early", name)
 		}
 	}
 	for start := range live {
 		if far := diameterFrom(start, edges); far < 0 || far > 12 {
-			t.Fatalf("from %s the farthest is %d hops away", start, far)
+			t.Fatalf("the farthest node from %s is %d hops away", start, far)
 		}
 	}
 }

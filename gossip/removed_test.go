@@ -10,14 +10,14 @@ import (
 	"github.com/mootkube/moot/gossip"
 )
 
-// A machine that was removed has valid certificates and keys, and is told to stop.
+// A removed machine still has valid certificates and keys. It is told to stop.
 func TestRemovedMachine(t *testing.T) {
 	a := newAuthority(t)
 	var out atomic.Bool
 	var all []*machine
 	for i, name := range []string{"n1", "n2", "n3"} {
 		m := newMachine(t, a, i+1, name)
-		if m.shared = true; name != "n3" { // which was never told
+		if m.shared = true; name != "n3" { // n3 does not know about its removal
 			m.cfg.Removed = func(machine string) bool { return out.Load() && machine == machineOf("n3") }
 			m.cfg.RemovedAt = func(at netip.Addr) bool { return out.Load() && at == all[2].addr.Addr() }
 		}
@@ -27,32 +27,32 @@ func TestRemovedMachine(t *testing.T) {
 	n1.start()
 	n2.start(n1.addr)
 	n3.start(n1.addr)
-	eventually(t, "all are there", func() bool { return n1.alive() == 3 && n2.alive() == 3 && n3.alive() == 3 })
+	eventually(t, "cluster forms", func() bool { return n1.alive() == 3 && n2.alive() == 3 && n3.alive() == 3 })
 	n3.put("before", "removal")
-	eventually(t, "a change of before", func() bool { return n1.get("before") == "removal" })
+	eventually(t, "a change made before the removal replicates", func() bool { return n1.get("before") == "removal" })
 
 	ended := func(what string) {
 		t.Helper()
 		select {
 		case err := <-n3.done:
 			if !errors.Is(err, gossip.ErrRemoved) {
-				t.Errorf("%s it ends with %v", what, err)
+				t.Errorf("%s n3 exits with %v, want ErrRemoved", what, err)
 			}
-			n3.done <- err // for stop
+			n3.done <- err // stop reads it
 		case <-time.After(time.Minute):
-			t.Fatalf("%s it keeps running", what)
+			t.Fatalf("%s n3 keeps running", what)
 		}
 	}
 	out.Store(true)
 	n1.agent.CloseRemoved()
 	n2.agent.CloseRemoved()
 	ended("removed,")
-	eventually(t, "it is gone", func() bool { return n1.alive() == 2 && n2.alive() == 2 })
+	eventually(t, "n3 is no longer alive", func() bool { return n1.alive() == 2 && n2.alive() == 2 })
 	n3.stop()
 
 	n3.start(n1.addr, n2.addr)
 	ended("started again,")
 	if n1.alive() != 2 || n2.alive() != 2 {
-		t.Error("it is back")
+		t.Error("the removed machine rejoined")
 	}
 }

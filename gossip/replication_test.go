@@ -28,7 +28,7 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 		}
 		<-n1.Agent.Ready()
 		if took := timedPut(t, n1, "/k/alone"); took != 0 {
-			t.Errorf("alone, a write waited for %v", took)
+			t.Errorf("without peers, a write waited for %v", took)
 		}
 		for _, n := range c.Nodes[1:] {
 			if err := n.Start(n1.Addr); err != nil {
@@ -40,7 +40,7 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 		if took := timedPut(t, n1, "/k/whole"); took == 0 || took > 100*time.Millisecond {
 			t.Errorf("a write waited for %v, want a round trip", took)
 		}
-		// One of two peers falls silent: the other is enough.
+		// One of two peers stops responding. The other is enough.
 		c.Net.PowerOff(c.Nodes[1].Addr.Addr())
 		if took := timedPut(t, n1, "/k/one"); took > 100*time.Millisecond {
 			t.Errorf("with one peer silent, a write waited for %v", took)
@@ -54,14 +54,14 @@ func TestWritesWaitForOnePeer(t *testing.T) {
 			t.Errorf("with all peers silent, a write waited for %v", took)
 		}
 		if took := timedPut(t, n1, "/k/passed"); took > 10*time.Millisecond {
-			t.Errorf("after being passed over, a write waited for %v", took)
+			t.Errorf("after the slow peers were skipped, a write waited for %v", took)
 		}
 		if got := n1.Agent.Status().Acks; got.TimedOut != 1 || got.PassedOver == 0 || got.Alone != before.Alone+1 {
 			t.Errorf("counts %+v", got)
 		}
 		c.Net.PowerOn(c.Nodes[1].Addr.Addr())
 		c.Net.PowerOn(c.Nodes[2].Addr.Addr())
-		await(t, 20*time.Second, "cluster is whole again", func() bool { return oneCluster(c.Nodes) && equal(c.Nodes) && followed(n1) == 2 })
+		await(t, 20*time.Second, "the cluster reunites", func() bool { return oneCluster(c.Nodes) && equal(c.Nodes) && followed(n1) == 2 })
 		acks := n1.Agent.Status().Acks.Peer
 		timedPut(t, n1, "/k/again")
 		if n1.Agent.Status().Acks.Peer != acks+1 {
@@ -85,20 +85,20 @@ func TestCatchUpNamesTheHung(t *testing.T) {
 		start(t, c)
 		put(t, c.Nodes[3], "/k/a", `{"a":1}`)
 		if err := c.Nodes[0].Agent.CatchUp(t.Context()); err != nil {
-			t.Errorf("all are there: %v", err)
+			t.Errorf("catch-up with all members running: %v", err)
 		}
 		if _, ok := c.Nodes[0].Memory().Get("/k/a"); !ok {
-			t.Error("caught up, and a change is missing")
+			t.Error("a change is missing after catch-up")
 		}
 		c.Net.PowerOff(c.Nodes[2].Addr.Addr())
 		put(t, c.Nodes[3], "/k/b", `{"b":1}`)
 		began := time.Now()
 		err := c.Nodes[0].Agent.CatchUp(t.Context())
 		if err == nil || !strings.Contains(err.Error(), "n3") || strings.Contains(err.Error(), "n2") {
-			t.Errorf("one is hung: %v", err)
+			t.Errorf("catch-up with one hung member: %v", err)
 		}
 		if took := time.Since(began); took > 7*time.Second {
-			t.Errorf("one hung member delayed it for %v", took)
+			t.Errorf("one hung member delayed catch-up for %v", took)
 		}
 		if _, ok := c.Nodes[0].Memory().Get("/k/b"); !ok {
 			t.Error("a live member's change is missing")
@@ -121,7 +121,7 @@ func TestBootstrap(t *testing.T) {
 		for i := range 3000 {
 			put(t, n1, fmt.Sprintf("/registry/pods/p%d", i), value)
 		}
-		await(t, 10*time.Second, "two have it", func() bool { return oneCluster(c.Nodes[:2]) && equal(c.Nodes[:2]) })
+		await(t, 10*time.Second, "two nodes have the data", func() bool { return oneCluster(c.Nodes[:2]) && equal(c.Nodes[:2]) })
 		before := streams(c)
 		if err := n3.Start(n1.Addr); err != nil {
 			t.Fatal(err)
@@ -130,11 +130,11 @@ func TestBootstrap(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !n3.Replica.Vector().Includes(n1.Replica.Vector()) || n3.Replica.Digest() != n1.Replica.Digest() {
-			t.Error("bootstrapped, and not equal")
+			t.Error("replicas differ after bootstrap")
 		}
 		sent := streams(c) - before
 		if size := uint64(3000 * 5100); sent > size*3/2 {
-			t.Errorf("a store of %d bytes took %d to get: it came more than once", size, sent)
+			t.Errorf("copying a store of %d bytes sent %d bytes: data was sent more than once", size, sent)
 		}
 	})
 }
@@ -154,7 +154,7 @@ func TestStability(t *testing.T) {
 		put(t, c.Nodes[1], "/k/a", `{"a":1}`)
 		simulate.Pass(10 * time.Second)
 		if v := c.Nodes[0].Memory().Stable(); len(v) > 0 {
-			t.Errorf("%v is called stable by one that has no member record, which may lack others too", v)
+			t.Errorf("%v is reported as stable by a node without its own member record, which may lack other records too", v)
 		}
 		writeMemberRecords(t, c.Nodes[0], c.Nodes...)
 		await(t, 10*time.Second, "everything is stable everywhere", func() bool {
@@ -177,7 +177,7 @@ func TestStability(t *testing.T) {
 		if err := c.Nodes[0].Agent.Remove(t.Context(), "n3"); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 10*time.Second, "without the dead it is stable", func() bool {
+		await(t, 10*time.Second, "changes become stable without the dead member", func() bool {
 			return c.Nodes[0].Memory().Stable().Includes(dot) && c.Nodes[1].Memory().Stable().Includes(dot)
 		})
 	})
@@ -206,7 +206,8 @@ func TestSparseGraphConverges(t *testing.T) {
 		took := await(t, 10*time.Second, "replicas are equal", func() bool { return equal(c.Nodes) })
 		sent := streams(c) - before
 		t.Logf("equal after %v, %d bytes for %d copies of %d", took, sent, len(c.Nodes)-1, len(big))
-		// The origin sends it to all who tail it, the others when asked.
+		// The origin pushes the value to all nodes that tail it. The other nodes send it only on
+		// request.
 		if limit := uint64((len(c.Nodes) + 4) * len(big)); sent > limit {
 			t.Errorf("%d bytes sent, more than %d", sent, limit)
 		}

@@ -25,7 +25,7 @@ func (n *narrow) Open(e gossip.Endpoint) (gossip.Port, error) {
 
 type narrowPort struct {
 	gossip.Port
-	line chan struct{} // held while something is on it
+	line chan struct{} // held during a transmission
 	rate int
 }
 
@@ -103,7 +103,7 @@ func TestNarrowLink(t *testing.T) {
 		})
 		t.Logf("2 MiB took %v", took)
 		if suspected > 0 {
-			t.Errorf("who sends them was suspected at %d looks", suspected)
+			t.Errorf("the sender was suspected in %d checks", suspected)
 		}
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/mootkube/moot/testbed/loopback"
 )
 
-// lines keeps what is logged.
+// lines records log output.
 type lines struct {
 	mu   sync.Mutex
 	text strings.Builder
@@ -60,10 +60,10 @@ func TestForeignTokenIsExplained(t *testing.T) {
 	if !errors.Is(err, foreign) {
 		t.Fatalf("dial: %v", err)
 	}
-	eventually(t, "the member explains", func() bool { return log.has("token of another cluster") })
+	eventually(t, "the member logs the cause", func() bool { return log.has("token of another cluster") })
 }
 
-// A message of any size arrives intact, also if it spans several TLS records or exceeds the write
+// A message of any size arrives intact, even if it spans several TLS records or exceeds the write
 // buffer.
 func TestMessagesOfAllSizes(t *testing.T) {
 	id := &identity{}
@@ -109,7 +109,7 @@ func TestMessagesOfAllSizes(t *testing.T) {
 		_, err := io.ReadFull(conn, got)
 		writing.Wait()
 		if err != nil || !bytes.Equal(got, sent) {
-			t.Fatalf("%d bytes do not come back: %v", size, err)
+			t.Fatalf("%d bytes were not echoed: %v", size, err)
 		}
 	}
 }

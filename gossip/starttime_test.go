@@ -11,8 +11,7 @@ import (
 
 func TestStartTimeIsCorrected(t *testing.T) {
 	now := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
-	// ran is a daemon that has run for age and whose clock was wrong by so much
-	// when it started.
+	// ran returns a daemon with uptime age whose clock was off by wrong when it started.
 	ran := func(age, wrong time.Duration) seniority {
 		return seniority{startTime: crdt.TimestampAt(now.Add(wrong - age)), age: age}
 	}
@@ -21,7 +20,7 @@ func TestStartTimeIsCorrected(t *testing.T) {
 	for what, c := range map[string]struct {
 		own    seniority
 		others []seniority
-		want   crdt.Timestamp // zero: as it was
+		want   crdt.Timestamp // zero: unchanged
 	}{
 		"alone":                            {own: ran(time.Hour, -year)},
 		"younger":                          {own: ran(time.Minute, 0), others: []seniority{ran(time.Hour, 0)}},
@@ -49,11 +48,11 @@ func TestStartTimeIsCorrected(t *testing.T) {
 		}
 		got := c.own.correctedStartTime(c.others...)
 		if got != want {
-			t.Errorf("%s: %v after %v, want %v", what, got, c.own.startTime, want)
+			t.Errorf("%s: got %v from start time %v, want %v", what, got, c.own.startTime, want)
 		}
 		c.own.startTime = got
 		if again := c.own.correctedStartTime(c.others...); again != got {
-			t.Errorf("%s: settled twice, %v and %v", what, got, again)
+			t.Errorf("%s: corrected twice, to %v and then %v", what, got, again)
 		}
 	}
 }
@@ -62,7 +61,7 @@ func TestStartTimeIsCorrected(t *testing.T) {
 // the member with the longest uptime leads, and its start time has never changed.
 func TestStartTimesConvergeInUptimeOrder(t *testing.T) {
 	now := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
-	rng := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // a test's
+	rng := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // test code
 	for round := range 200 {
 		all := make([]seniority, 2+rng.IntN(8))
 		for i := range all {
@@ -85,14 +84,14 @@ func TestStartTimesConvergeInUptimeOrder(t *testing.T) {
 			}
 		}
 		if all[len(all)-1] != first {
-			t.Fatalf("round %d: the oldest changed its start time", round)
+			t.Fatalf("round %d: the oldest member changed its start time", round)
 		}
 		if most := len(all) * (len(all) - 1) / 2; changes > most {
-			t.Errorf("round %d: %d changes among %d", round, changes, len(all))
+			t.Errorf("round %d: %d changes among %d members", round, changes, len(all))
 		}
 		for i := 1; i < len(all); i++ {
 			if all[i-1].startTime <= all[i].startTime {
-				t.Fatalf("round %d: start times %v are not in the order of ages", round, all)
+				t.Fatalf("round %d: start times %v are not in uptime order", round, all)
 			}
 		}
 	}

@@ -53,7 +53,7 @@ func TestStoresConverge(t *testing.T) {
 		all[0].put("/registry/pods/default/x", pod("x", fmt.Sprint(before)))
 		return all[0].agent.Status().Acks.Peer > before
 	})
-	eventually(t, "status says so", func() bool {
+	eventually(t, "the status shows all members in sync", func() bool {
 		for _, m := range all[0].agent.Status().Members {
 			if !m.Self && (!m.Follows || !m.Followed || m.Behind != 0 || m.Ahead != 0 || m.Differs || m.Digest == "" || m.RoundTrip == 0) {
 				return false
@@ -93,7 +93,7 @@ func TestBootstrapOfAnEmptyStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n2.store.Digest() != n1.store.Digest() {
-		t.Error("bootstrapped, and the digests differ")
+		t.Error("digests differ after bootstrap")
 	}
 	if l, ok := n2.agent.Leader(); !ok || l.Name != "n1" {
 		t.Errorf("leader %+v, want the oldest", l)

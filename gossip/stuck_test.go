@@ -32,7 +32,7 @@ func (stuckTail) Acked(crdt.Vector) {}
 
 func (stuckTail) Close() {}
 
-// startWithStuck starts the first two of three nodes, of which the first is stuck.
+// startWithStuck starts the first two of three nodes. The first is stuck.
 func startWithStuck(t *testing.T, c *simulate.Cluster) (stuckOne, other, third *simulate.Node) {
 	t.Helper()
 	c.Config = func(cfg *gossip.Config) {
@@ -45,7 +45,7 @@ func startWithStuck(t *testing.T, c *simulate.Cluster) (stuckOne, other, third *
 			t.Fatal(err)
 		}
 	}
-	await(t, 10*time.Second, "two know each other", func() bool { return oneCluster(c.Nodes[:2]) })
+	await(t, 10*time.Second, "two nodes form a cluster", func() bool { return oneCluster(c.Nodes[:2]) })
 	return c.Nodes[0], c.Nodes[1], c.Nodes[2]
 }
 
@@ -56,19 +56,19 @@ func TestStuckPeerKeepsNobodyWaiting(t *testing.T) {
 		for i := range 1500 {
 			put(t, n2, fmt.Sprintf("/registry/pods/p%d", i), "x")
 		}
-		await(t, 10*time.Second, "two have it", func() bool { return equal(c.Nodes[:2]) })
+		await(t, 10*time.Second, "two nodes have the data", func() bool { return equal(c.Nodes[:2]) })
 		c.Net.Partition(n2.Addr.Addr())
 		if err := n3.Start(n1.Addr); err != nil {
 			t.Fatal(err)
 		}
-		await(t, 10*time.Second, "the stuck one is tailed", func() bool { return followed(n1) > 0 })
+		await(t, 10*time.Second, "the stuck node is tailed", func() bool { return followed(n1) > 0 })
 		simulate.Pass(time.Second)
 		c.Net.Heal()
-		await(t, time.Minute, "the third has it", func() bool { return equal(c.Nodes) })
+		await(t, time.Minute, "the third node has the data", func() bool { return equal(c.Nodes) })
 	})
 }
 
-// A new replica is filled by another member if the first one asked does not send its changes.
+// A new replica bootstraps from another member if the first one it asks does not send its changes.
 func TestBootstrapPassesAStuckPeer(t *testing.T) {
 	inBubble(t, 3, func(t *testing.T, c *simulate.Cluster) {
 		n1, n2, n3 := startWithStuck(t, c)
@@ -109,7 +109,7 @@ func TestApplyFailureIsLoggedOnce(t *testing.T) {
 		put(t, n1, "/registry/pods/p", "x")
 		simulate.Pass(time.Minute)
 		if n := log.matching("cannot apply a peer's changes"); n != 1 {
-			t.Errorf("it was notified %d times", n)
+			t.Errorf("the failure was logged %d times, want once", n)
 		}
 	})
 }

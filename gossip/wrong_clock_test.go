@@ -41,7 +41,7 @@ func terms(nodes []*simulate.Node) []uint64 {
 	return out
 }
 
-// lead crashes one node after the other, and expects them to have led in this order.
+// lead crashes the nodes one by one, and expects them to become leader in the given order.
 func lead(t *testing.T, c *simulate.Cluster, names ...string) {
 	t.Helper()
 	for _, name := range names {
@@ -79,7 +79,7 @@ func TestClockInThePastDoesNotLead(t *testing.T) {
 				}
 				simulate.Pass(2 * time.Second)
 				c.Net.PowerOn(pi.Addr.Addr())
-				await(t, 20*time.Second, "it is in", func() bool { return oneCluster(c.Nodes) })
+				await(t, 20*time.Second, "the node joins", func() bool { return oneCluster(c.Nodes) })
 				before = append(before, terms(c.Nodes[3:])...)
 				simulate.Pass(20 * time.Second)
 				if got := terms(c.Nodes); !slices.Equal(got, before) {
@@ -89,7 +89,7 @@ func TestClockInThePastDoesNotLead(t *testing.T) {
 				if err := last.Start(old[2].Addr); err != nil {
 					t.Fatal(err)
 				}
-				await(t, 20*time.Second, "the last is in", func() bool { return oneCluster(c.Nodes) })
+				await(t, 20*time.Second, "the last node joins", func() bool { return oneCluster(c.Nodes) })
 				lead(t, c, "n1", "n2", "n3", "n4", "n5")
 			})
 		})
@@ -123,11 +123,11 @@ func TestClockInThePastAlone(t *testing.T) {
 					writeMemberRecords(t, n4, pi)
 				}
 				others := []*simulate.Node{n1, n2, n4}
-				await(t, time.Second, "each side leads itself", func() bool { return slices.Equal(leaders(c.Nodes), []string{"n1", "n3"}) })
+				await(t, time.Second, "each side has its own leader", func() bool { return slices.Equal(leaders(c.Nodes), []string{"n1", "n3"}) })
 				simulate.Pass(10 * time.Second)
 				before := terms(others)
 				c.Net.Heal()
-				await(t, 30*time.Second, "one cluster", func() bool { return oneCluster(c.Nodes) })
+				await(t, 30*time.Second, "the cluster reunites", func() bool { return oneCluster(c.Nodes) })
 				simulate.Pass(20 * time.Second)
 				if got := terms(others); !slices.Equal(got, before) {
 					t.Errorf("leaders seen: %v, then %v", before, got)
@@ -183,11 +183,11 @@ func TestClockInThePastWithTheSameName(t *testing.T) {
 				t.Errorf("run ended with %v", err)
 			}
 		case <-time.After(time.Minute):
-			t.Fatal("it stays")
+			t.Fatal("the duplicate node keeps running")
 		}
 		simulate.Pass(5 * time.Second)
 		if !oneCluster(running(c)) {
-			t.Errorf("n1 has %s", states(c.Nodes[0]))
+			t.Errorf("n1 sees %s", states(c.Nodes[0]))
 		}
 	})
 }
@@ -208,7 +208,7 @@ func TestClockInThePastAndRestarts(t *testing.T) {
 			if err := pi.Start(old[1].Addr); err != nil {
 				t.Fatal(err)
 			}
-			await(t, 20*time.Second, "it is in", func() bool { return oneCluster(c.Nodes) })
+			await(t, 20*time.Second, "the node joins", func() bool { return oneCluster(c.Nodes) })
 			simulate.Pass(5 * time.Second)
 			if got := terms(old); !slices.Equal(got, before) {
 				t.Fatalf("leaders seen: %v, then %v", before, got)

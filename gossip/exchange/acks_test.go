@@ -28,16 +28,16 @@ func TestAcks(t *testing.T) {
 	write(4)
 	q.expire(time.Now().Add(2 * time.Hour))
 	if !released[4] {
-		t.Error("a writer waits for ever")
+		t.Error("a writer still waits after the timeout")
 	}
 	write(5)
 	if !released[5] {
-		t.Error("a writer waits for a peer that was passed over")
+		t.Error("a writer waits for a skipped slow peer")
 	}
 	q.ack("p", 5)
 	write(6)
 	if released[6] {
-		t.Error("a peer that has caught up is not waited for")
+		t.Error("a writer does not wait for a peer that has caught up")
 	}
 	detach()
 	if !released[6] {

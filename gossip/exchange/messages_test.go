@@ -29,7 +29,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 	same := func(got, want any, err error) {
 		t.Helper()
 		if err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("read %+v, %v, wrote %+v", got, err, want)
+			t.Errorf("decoded %+v, %v; want %+v", got, err, want)
 		}
 	}
 	k := ack{Batches: 7, Revision: 1 << 60, Vector: v}
@@ -55,16 +55,16 @@ func TestMessagesRoundTrip(t *testing.T) {
 	}
 	message := many.append(nil)
 	if len(message) > raw/2 {
-		t.Errorf("%d bytes of records make a message of %d", raw, len(message))
+		t.Errorf("%d bytes of records encode to a message of %d bytes", raw, len(message))
 	}
 	gotRecords, err = decodeRecords(msgRecords, body(t, message))
 	same(gotRecords, &many, err)
 	if _, err := unpack(pack(bytes.Repeat([]byte("x"), 1<<20)), 1<<10); !errors.Is(err, wire.ErrMalformed) {
-		t.Errorf("more than was promised is unpacked: %v", err)
+		t.Errorf("unpacking beyond the declared size: got %v, want ErrMalformed", err)
 	}
 }
 
-// FuzzMessages feeds every decoder what a peer could send.
+// FuzzMessages feeds arbitrary peer input to every decoder.
 func FuzzMessages(f *testing.F) {
 	v := crdt.Vector{1: 5}
 	record := crdt.Put(nil, []byte("/k"), []byte(`{"a":1}`), crdt.Dot{Origin: 1, Seq: 2}, 3, crdt.Change{})
@@ -88,7 +88,7 @@ func FuzzMessages(f *testing.F) {
 				if one == nil {
 					holes++
 				} else if one.Valid() != nil {
-					t.Error("a record that is not valid")
+					t.Error("decoded an invalid record")
 				}
 			}
 			if holes != len(r.Large) {
@@ -139,10 +139,10 @@ func TestMessagesOfFormat1(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := c.decode(body(t, message)); err != nil || !reflect.DeepEqual(got, c.want) {
-			t.Errorf("%s is read as %+v, %v", name, got, err)
+			t.Errorf("%s decodes to %+v, %v", name, got, err)
 		}
 		if !bytes.Equal(c.written, message) {
-			t.Errorf("%s is written as %x", name, c.written)
+			t.Errorf("%s encodes to %x", name, c.written)
 		}
 	}
 }

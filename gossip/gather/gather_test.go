@@ -23,7 +23,7 @@ func begin(t *testing.T, c *Calls) (stop func()) {
 func TestCallersShareACall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := 0
-		hold := make(chan struct{}) // of the first call
+		hold := make(chan struct{}) // blocks the first call
 		c := New(func(context.Context) error {
 			if began++; began == 1 {
 				<-hold
@@ -35,20 +35,20 @@ func TestCallersShareACall(t *testing.T) {
 		synctest.Wait()
 		start, late := time.Now(), c.join()
 		if late == first {
-			t.Fatal("a caller shares a call that began before it came")
+			t.Fatal("a caller joined a call that had already started")
 		}
 		for range 100 {
 			if c.join() != late {
-				t.Fatal("callers that wait do not share one call")
+				t.Fatal("waiting callers do not share one call")
 			}
 		}
-		<-late.done // though the first hangs
+		<-late.done // although the first call hangs
 		if waited := time.Since(start); waited != time.Second {
 			t.Errorf("the second call began after %v, want a second", waited)
 		}
 		select {
 		case <-first.done:
-			t.Error("the first call is over")
+			t.Error("the first call has finished, want it blocked")
 		default:
 		}
 		close(hold)
@@ -79,7 +79,7 @@ func TestSeveralCallsAtOnce(t *testing.T) {
 		}
 		waiting.Wait()
 		if took := time.Since(start); took != 2*time.Second {
-			t.Errorf("three calls, two at once, took %v", took)
+			t.Errorf("three calls with a concurrency of two took %v", took)
 		}
 		stop()
 	})
@@ -105,7 +105,7 @@ func TestNobodyWaitsForEver(t *testing.T) {
 		stop()
 		waiting.Wait()
 		if err := c.Wait(t.Context()); !errors.Is(err, ErrEnded) {
-			t.Errorf("after the end: %v", err)
+			t.Errorf("call after Run returned: %v", err)
 		}
 	})
 }

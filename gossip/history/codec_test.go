@@ -52,7 +52,7 @@ func TestMessagesRoundTrip(t *testing.T) {
 		t.Helper()
 		got, err := decode()
 		if err != nil || !reflect.DeepEqual(got, want) {
-			t.Errorf("%s comes back as %+v, %v; want %+v", name, got, err, want)
+			t.Errorf("%s decodes to %+v, %v; want %+v", name, got, err, want)
 		}
 	}
 	s := &status{
@@ -80,7 +80,7 @@ func TestErrorsKeepTheirKind(t *testing.T) {
 	for _, want := range sentinels[1:] {
 		r, err := decodeResult((&result{Err: errors.Join(errors.New("more words"), want)}).append(nil))
 		if err != nil || !errors.Is(r.Err, want) {
-			t.Errorf("%v comes back as %v, %v", want, r, err)
+			t.Errorf("%v decodes to %v, %v", want, r, err)
 		}
 	}
 }

@@ -63,14 +63,14 @@ func (f *diskFile) SyncTo(length int64) (bool, error) {
 	return f.File.SyncTo(length)
 }
 
-// onDisks starts nodes, of which one leads, on disks that may fail.
+// onDisks starts nodes on disks that can fail, and returns the leader and another node.
 func onDisks(t *testing.T, nodes int) (leader, other *node) {
 	c := newCluster(t, nodes)
 	for _, n := range c.nodes {
 		n.disk = &disk{FS: n.fs}
 	}
 	c.start()
-	c.awaitUnited("one part")
+	c.awaitUnited("all nodes share one term")
 	for _, n := range c.nodes {
 		if n.name == n.h.status().Leader {
 			leader = n
@@ -85,7 +85,7 @@ func onDisks(t *testing.T, nodes int) (leader, other *node) {
 func TestLeadersDiskIsFull(t *testing.T) {
 	leader, other := onDisks(t, 3)
 	leader.disk.full.Store(true)
-	took := eventually(t, "a write", func() bool {
+	took := eventually(t, "a write succeeds", func() bool {
 		_, err := other.put(t.Context(), "/k", "1")
 		return err == nil
 	})
@@ -103,7 +103,7 @@ func TestLeadersDiskHangs(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := other.put(ctx, "/k", "1"); !errors.Is(err, store.ErrUnknownOutcome) {
-		t.Errorf("a write that was on its way to the disk: %v", err)
+		t.Errorf("write in progress when the disk hung: %v", err)
 	}
 	if _, err := other.put(ctx, "/k", "2"); err != nil {
 		t.Errorf("the next write: %v", err)
@@ -111,7 +111,7 @@ func TestLeadersDiskHangs(t *testing.T) {
 	healed()
 	eventually(t, "all are members again", func() bool { return leader.c.united(leader.c.nodes...) })
 	if got := leader.get("/k"); got != "2" {
-		t.Errorf("the one whose disk hung reads %s", got)
+		t.Errorf("the node whose disk hung reads %s", got)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestFollowersDiskHangs(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := leader.put(ctx, "/k", "1"); err != nil {
-		t.Errorf("a write: %v", err)
+		t.Errorf("write: %v", err)
 	}
 	healed()
 	eventually(t, "all are members again", func() bool { return leader.c.united(leader.c.nodes...) })

@@ -15,20 +15,20 @@ import (
 // through another member.
 func TestWithoutTheLeadersLink(t *testing.T) {
 	c := newCluster(t, 3)
-	c.linked = true // the membership learns of a member through others
+	c.linked = true // members learn of each other indirectly
 	c.start()
-	eventually(t, "one part", func() bool { return c.united(c.nodes...) })
+	eventually(t, "all nodes share one term", func() bool { return c.united(c.nodes...) })
 	leader := c.find(c.nodes[0].h.status().Leader)
 	apart := c.nodes[2]
 	if apart == leader {
 		apart = c.nodes[1]
 	}
 	c.net.set(leader.name, apart.name, true)
-	took := eventually(t, "it goes through another", func() bool {
+	took := eventually(t, "the member connects through a relay", func() bool {
 		s := apart.h.status()
 		return s.Leader == leader.name && !s.Direct
 	})
-	t.Logf("through another after %v", took)
+	t.Logf("connected through a relay after %v", took)
 	for i := range 20 {
 		apart.mustPut("/k", fmt.Sprint(i))
 		if got := leader.get("/k"); got != fmt.Sprint(i) {
@@ -36,7 +36,7 @@ func TestWithoutTheLeadersLink(t *testing.T) {
 		}
 		leader.mustPut("/l", fmt.Sprint(i))
 		if got := apart.get("/l"); got != fmt.Sprint(i) {
-			t.Fatalf("who is apart reads %s", got)
+			t.Fatalf("the disconnected member reads %s", got)
 		}
 	}
 	c.net.set(leader.name, apart.name, false)
@@ -79,7 +79,7 @@ func (s *storm) run(rounds int) {
 	t, c := s.t, s.c
 	c.linked, s.acked = true, map[string]string{}
 	c.start()
-	eventually(t, "one part", func() bool { return c.united(c.nodes...) })
+	eventually(t, "all nodes share one term", func() bool { return c.united(c.nodes...) })
 	ctx, stop := context.WithCancel(t.Context())
 	var writers sync.WaitGroup
 	for i := range c.nodes {
@@ -90,10 +90,10 @@ func (s *storm) run(rounds int) {
 		time.Sleep(time.Duration(100+s.rnd.IntN(1500)) * time.Millisecond) //nolint:forbidigo // how long a fault lasts
 		undo()
 		if s.rnd.IntN(2) == 0 {
-			c.awaitUnited("one part again")
+			c.awaitUnited("all nodes share one term again")
 		}
 	}
-	c.awaitUnited("one part in the end")
+	c.awaitUnited("all nodes share one term at the end")
 	stop()
 	writers.Wait()
 	c.nodes[0].get("/x")
@@ -109,7 +109,7 @@ func (s *storm) run(rounds int) {
 	for key, want := range s.acked {
 		if got := c.nodes[1].get(key); got != want && !listed[key] {
 			if missing++; missing < 10 {
-				t.Errorf("%s is %q, acknowledged was %q", key, got, want)
+				t.Errorf("%s is %q, want the acknowledged value %q", key, got, want)
 			}
 		}
 	}
@@ -120,7 +120,7 @@ func (s *storm) run(rounds int) {
 	}
 }
 
-// fault makes something go wrong, and returns how to undo it.
+// fault injects a random fault and returns a function that undoes it.
 func (s *storm) fault() (undo func()) {
 	c := s.c
 	victim := c.nodes[s.rnd.IntN(len(c.nodes))]
@@ -191,7 +191,7 @@ func (s *storm) write(ctx context.Context, i int) {
 		if err == nil {
 			s.acked[key] = value
 		} else {
-			delete(s.acked, key) // either will do
+			delete(s.acked, key) // either value is valid
 			s.failed++
 		}
 		s.mu.Unlock()

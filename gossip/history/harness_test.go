@@ -96,7 +96,7 @@ func (w *cable) Read(b []byte) (int, error) {
 	}
 }
 
-// node is a member of a test.
+// node is a member of a test cluster.
 type node struct {
 	t         *testing.T
 	c         *cluster
@@ -110,7 +110,7 @@ type node struct {
 	cancel    context.CancelFunc
 	done      sync.WaitGroup
 	up        bool
-	disk      *disk // nil for one that does not fail
+	disk      *disk // nil if the disk never fails
 }
 
 // cluster is a set of nodes with a perfect failure detector.
@@ -123,7 +123,7 @@ type cluster struct {
 	linked bool
 }
 
-// reaches reports whether two nodes reach each other, as the membership sees it.
+// reaches reports whether the membership layer considers two nodes connected.
 func (c *cluster) reaches(a, b *node) bool {
 	if down, _ := c.net.isDown(a.name, b.name); !down {
 		return true
@@ -141,7 +141,7 @@ func (c *cluster) reaches(a, b *node) bool {
 func newCluster(t *testing.T, n int) *cluster {
 	c := &cluster{t: t, net: &network{down: map[[2]string]bool{}, healed: make(chan struct{})}}
 	for i := range n {
-		c.nodes = append(c.nodes, &node{t: t, c: c, name: fmt.Sprintf("n%d", i+1), number: crdt.NodeNumber(i + 1), fs: vfs.NewMem()}) //nolint:gosec // few
+		c.nodes = append(c.nodes, &node{t: t, c: c, name: fmt.Sprintf("n%d", i+1), number: crdt.NodeNumber(i + 1), fs: vfs.NewMem()}) //nolint:gosec // few nodes
 	}
 	t.Cleanup(func() {
 		for _, n := range c.nodes {
@@ -194,7 +194,7 @@ func (n *node) start() {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	listen, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // returns at once
+	listen, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // returns immediately
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -356,7 +356,7 @@ func (n *node) mustPut(key, value string) int64 {
 	return rev
 }
 
-// get reads what has been acknowledged.
+// get returns the acknowledged value of key.
 func (n *node) get(key string) string {
 	n.t.Helper()
 	if err := n.store.Fresh(n.t.Context()); err != nil {
@@ -446,7 +446,7 @@ func (c *cluster) awaitUnited(what string) {
 			c.t.Logf("%s: %s of term %s, follows %q through %q, promised %s, members %v, at %d, shown %d", n.name, s.Role, s.Term, s.Leader,
 				n.h.upstream, s.Promised, n.h.members, s.At.Revision, s.Shown)
 			for name, f := range n.h.followers {
-				c.t.Logf("  %s has %d, heard %v ago, open %v, ready %v", name, f.acked, time.Since(f.lease), f.open, f.ready)
+				c.t.Logf("  %s acknowledged %d, last contact %v ago, open %v, ready %v", name, f.acked, time.Since(f.lease), f.open, f.ready)
 			}
 			n.h.mu.Unlock()
 		}

@@ -14,8 +14,8 @@ import (
 
 func TestMembersShareOneHistory(t *testing.T) {
 	c := newCluster(t, 3).start()
-	took := eventually(t, "one part", func() bool { return c.united(c.nodes...) })
-	t.Logf("one part after %v", took)
+	took := eventually(t, "all nodes share one term", func() bool { return c.united(c.nodes...) })
+	t.Logf("all nodes share one term after %v", took)
 	for i := range 30 {
 		n, next := c.nodes[i%3], c.nodes[(i+1)%3]
 		n.mustPut("/k", fmt.Sprint(i))
@@ -65,7 +65,7 @@ func (h *History) has(name string) bool {
 // TestCounter checks that each acknowledged increment counts exactly once while leaders change.
 func TestCounter(t *testing.T) {
 	c := newCluster(t, 3).start()
-	eventually(t, "one part", func() bool { return c.united(c.nodes...) })
+	eventually(t, "all nodes share one term", func() bool { return c.united(c.nodes...) })
 	var mu sync.Mutex
 	done, unknown, stop := 0, 0, make(chan struct{})
 	var writers sync.WaitGroup
@@ -108,13 +108,13 @@ func TestCounter(t *testing.T) {
 		}
 		if round%2 == 0 {
 			c.net.set(leader.name, other.name, true)
-			eventually(t, "the leader goes on without one", func() bool { return !leader.h.has(other.name) })
+			eventually(t, "the leader drops the missing member", func() bool { return !leader.h.has(other.name) })
 			await(leader.store, 200)
 			c.net.set(leader.name, other.name, false)
 		} else {
 			leader.h.stepDown(t.Context(), leader.h.cfg.Lease)
 		}
-		eventually(t, "one part again", func() bool { return c.united(c.nodes...) })
+		eventually(t, "all nodes share one term again", func() bool { return c.united(c.nodes...) })
 	}
 	close(stop)
 	writers.Wait()
@@ -133,7 +133,7 @@ func TestCounter(t *testing.T) {
 // that granted it is gone.
 func TestLeaseOutlivesItsLeader(t *testing.T) {
 	c := newCluster(t, 3).start()
-	c.awaitUnited("one part")
+	c.awaitUnited("all nodes share one term")
 	leader := c.find(c.nodes[0].h.status().Leader)
 	left := slices.DeleteFunc(slices.Clone(c.nodes), func(n *node) bool { return n == leader })
 	lease, err := left[0].store.Grant(t.Context(), 0, 600)
@@ -141,7 +141,7 @@ func TestLeaseOutlivesItsLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	leader.stop()
-	eventually(t, "the others are one part", func() bool { return c.united(left...) })
+	eventually(t, "the remaining nodes share one term", func() bool { return c.united(left...) })
 	for i, n := range left {
 		put := store.Op{Kind: store.OpPut, Key: fmt.Append(nil, "/k", i), Value: []byte("v"), Lease: lease.ID}
 		if _, err := n.store.Txn(t.Context(), store.Txn{Then: []store.Op{put}}); err != nil {
@@ -154,7 +154,7 @@ func TestLeaseOutlivesItsLeader(t *testing.T) {
 // node leads again, it must not treat that member as stuck since then.
 func TestResignedForgetsMembers(t *testing.T) {
 	c := newCluster(t, 3).start()
-	c.awaitUnited("one part")
+	c.awaitUnited("all nodes share one term")
 	leader := c.find(c.nodes[0].h.status().Leader)
 	h := leader.h
 	h.mu.Lock()
@@ -164,6 +164,6 @@ func TestResignedForgetsMembers(t *testing.T) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.followers["away"] != nil {
-		t.Error("it is still there")
+		t.Error("the absent follower is still tracked after the leader resigned")
 	}
 }

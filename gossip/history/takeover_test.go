@@ -12,7 +12,7 @@ import (
 // TestLostAnswer checks that no client is told that a write succeeded if the next leader lacks it.
 func TestLostAnswer(t *testing.T) {
 	c := newCluster(t, 3).start()
-	eventually(t, "one part", func() bool { return c.united(c.nodes...) })
+	eventually(t, "all nodes share one term", func() bool { return c.united(c.nodes...) })
 	leader := c.find(c.nodes[0].h.status().Leader)
 	last := leader.mustPut("/k", "there")
 	leader.stop()
@@ -28,6 +28,6 @@ func TestLostAnswer(t *testing.T) {
 	}
 	lost := crdt.Revision(last).Add(time.Millisecond)
 	if err := next.h.awaitVisible(t.Context(), int64(lost)); !errors.Is(err, store.ErrUnknownOutcome) {
-		t.Errorf("a write after it: %v", err)
+		t.Errorf("the next write: %v", err)
 	}
 }

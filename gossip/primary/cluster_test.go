@@ -39,7 +39,7 @@ type machine struct {
 	disk      State
 	diskErr   error
 	diskDelay time.Duration
-	latency   time.Duration // of what it receives
+	latency   time.Duration // applies to incoming data
 	via       string        // its relay
 }
 
@@ -116,7 +116,8 @@ func (c *cluster) dial(from, to rune) (net.Conn, error) {
 	return client, nil
 }
 
-// forward is one direction of a connection. Like TCP, it delivers late what a partition held up.
+// forward copies one direction of a connection. Like TCP, it delivers data delayed by a partition
+// once the partition heals.
 func (c *cluster) forward(in, out net.Conn, from, to rune) {
 	queue := make(chan []byte, 64)
 	c.streams.Go(func() {
@@ -185,7 +186,7 @@ func (c *cluster) start(nodes string) {
 	}
 }
 
-// register tells some nodes which members the cluster has.
+// register sets the member list on the given nodes.
 func (c *cluster) register(nodes, registered string, older ...string) {
 	c.registered = registered
 	for _, name := range nodes {
@@ -212,7 +213,7 @@ func (c *cluster) powerOff(nodes string) {
 	}
 }
 
-// leave stops daemons as planned, all at the same time.
+// leave shuts daemons down gracefully, all at the same time.
 func (c *cluster) leave(nodes string) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), testLease)
 	defer cancel()
@@ -265,7 +266,7 @@ func (c *cluster) expect(primary, running string) {
 	}
 }
 
-// settles is expect after all old leases have ended.
+// settles calls expect after all old leases have expired.
 func (c *cluster) settles(primary, running string) {
 	c.t.Helper()
 	pass(2 * testLease)
@@ -286,7 +287,7 @@ func (c *cluster) undisturbed() {
 func (c *cluster) says(name rune, text string) {
 	c.t.Helper()
 	if why := c.machines[name].agent.Status().Why; !strings.Contains(why, text) {
-		c.t.Errorf("%c says %q, want %q", name, why, text)
+		c.t.Errorf("%c reports %q, want %q", name, why, text)
 	}
 }
 

@@ -24,7 +24,7 @@ type memoryFence struct {
 	kills              int
 }
 
-// with calls use under the lock, after an expired lease has had its effect.
+// with applies any lease expiry and then calls use, holding the lock.
 func (f *memoryFence) with(use func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -49,7 +49,7 @@ func numbers(t *testing.T, name string, otherwise int) []int {
 	for s := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(s)
 		if err != nil || n < 3 {
-			t.Fatalf("%s: %q is no number of 3 or more", name, s)
+			t.Fatalf("%s: %q is not a number of at least 3", name, s)
 		}
 		out = append(out, n)
 	}
@@ -73,7 +73,7 @@ func (c cost) String() string {
 // costs measures one cluster with increasing numbers of objects.
 func costs(t *testing.T, n int, counts []int) (out []cost) {
 	t.Helper()
-	rng := rand.New(rand.NewPCG(uint64(n), 2)) //nolint:gosec // chances are to be repeatable
+	rng := rand.New(rand.NewPCG(uint64(n), 2)) //nolint:gosec // the random sequence must be reproducible
 	before := heap()
 	c := simulate.NewCluster(simulate.NewNetwork(uint64(n)), n) //nolint:gosec // small
 	defer func() {
@@ -103,7 +103,7 @@ func costs(t *testing.T, n int, counts []int) (out []cost) {
 		if count > 0 {
 			r.change = change(t, c, rng, count, r.packets+r.streams)
 			if n <= gossip.DefaultConfig().Mesh && r.change > 2*objectBytes {
-				t.Errorf("%d nodes: a change of %d bytes costs each %.0f: some get it twice", n, objectBytes, r.change)
+				t.Errorf("%d nodes: a change of %d bytes costs %.0f bytes per node: some nodes receive it twice", n, objectBytes, r.change)
 			}
 		}
 		out = append(out, r)
@@ -134,7 +134,7 @@ func everywhere(t *testing.T, c *simulate.Cluster) {
 		return len(rest) == 0
 	})
 	if !ok {
-		t.Fatalf("%d nodes have not got all objects after ten minutes", len(rest))
+		t.Fatalf("%d nodes still lack objects after ten minutes", len(rest))
 	}
 }
 

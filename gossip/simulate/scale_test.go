@@ -26,7 +26,7 @@ func TestScale(t *testing.T) {
 		for s := range strings.SplitSeq(list, ",") {
 			n, err := strconv.Atoi(s)
 			if err != nil || n < 3 {
-				t.Fatalf("MOOT_SIM: %q is no size of 3 or more", s)
+				t.Fatalf("MOOT_SIM: %q is not a size of at least 3", s)
 			}
 			sizes = append(sizes, n)
 		}
@@ -76,7 +76,7 @@ func quantile(d []time.Duration, q float64) time.Duration {
 // run measures one cluster.
 func run(t *testing.T, n int) report {
 	r := report{nodes: n}
-	rng := rand.New(rand.NewPCG(uint64(n), 1)) //nolint:gosec // chances are to be repeatable
+	rng := rand.New(rand.NewPCG(uint64(n), 1)) //nolint:gosec // the random sequence must be reproducible
 	before := heap()
 	c := simulate.NewCluster(simulate.NewNetwork(uint64(n)), n) //nolint:gosec // small
 	defer func() {
@@ -143,7 +143,7 @@ func alive(n *simulate.Node) int {
 	return k
 }
 
-// idle returns the bytes that a node sends in a second with nothing going on.
+// idle returns the bytes per second that a node sends while the cluster is idle.
 func idle(c *simulate.Cluster) (packets, streams float64) {
 	total := func() (p, s uint64) {
 		for _, n := range c.Nodes {
@@ -184,7 +184,7 @@ func spread(t *testing.T, c *simulate.Cluster, rng *rand.Rand, rounds int) (arri
 			return len(rest) == 0
 		})
 		if !ok {
-			t.Fatalf("%d nodes have not got an object after a minute", len(rest))
+			t.Fatalf("%d nodes still lack an object after a minute", len(rest))
 		}
 		all = append(all, time.Since(began))
 		simulate.Pass(time.Duration(rng.Int64N(int64(200 * time.Millisecond))))
@@ -215,7 +215,7 @@ func trouble(t *testing.T, c *simulate.Cluster, rng *rand.Rand, rounds int) int 
 					held[k] = dead
 					if dead {
 						wrong++
-						t.Logf("%v: %s considers %s dead; last off the network was %s", time.Since(began), o.Name, m.Name, n.Name)
+						t.Logf("%v: %s considers %s dead; the last disconnected node was %s", time.Since(began), o.Name, m.Name, n.Name)
 					}
 				}
 			}
@@ -242,7 +242,7 @@ func deaths(t *testing.T, c *simulate.Cluster, rng *rand.Rand) []time.Duration {
 			return len(rest) == 0
 		})
 		if !ok {
-			t.Fatalf("%d nodes do not know of a death after a minute", len(rest))
+			t.Fatalf("%d nodes have not detected a failure after a minute", len(rest))
 		}
 		out = append(out, took)
 		simulate.Pass(time.Duration(rng.Int64N(int64(5 * time.Second))))

@@ -11,7 +11,7 @@ import (
 // at returns a revision of a node.
 func at(n int64, node crdt.NodeNumber) int64 { return n<<16 | int64(node) }
 
-// open returns the start of a term in which a node leads from a revision on.
+// open returns the start of a term that node leads, beginning at revision first.
 func open(number uint64, node crdt.NodeNumber, first, previous int64) Start {
 	return Start{ID: ID{number, node}, First: first, Previous: previous}
 }
@@ -33,16 +33,16 @@ func TestFork(t *testing.T) {
 		"strangers":                {common, Line{open(1, 4, at(5, 4), 0)}, at(22, 2), at(6, 4), 0, false},
 		"none yet":                 {nil, common, 0, at(22, 2), 0, false},
 	} {
-		for range 2 { // either way round
+		for range 2 { // in both argument orders
 			got, ok := Fork(c.a, c.aLast, c.b, c.bLast)
 			if got != c.want || ok != c.ok {
-				t.Errorf("%s: the histories part at %d (%v), want %d (%v)", name, got, ok, c.want, c.ok)
+				t.Errorf("%s: the histories diverge at %d (%v), want %d (%v)", name, got, ok, c.want, c.ok)
 			}
 			c.a, c.aLast, c.b, c.bLast = c.b, c.bLast, c.a, c.aLast
 		}
 	}
 	if !TookOver(left, common) || TookOver(common, left) || TookOver(left, right) || TookOver(common, common) {
-		t.Error("a term took over from a term of its own history or of another side")
+		t.Error("TookOver must be true only if the first history extends the second with a later term")
 	}
 }
 
@@ -75,7 +75,7 @@ func TestLineIsBounded(t *testing.T) {
 	}
 	got, err := DecodeLine(l.Append(nil))
 	if err != nil || !reflect.DeepEqual(got, l) {
-		t.Errorf("the line does not come back: %v", err)
+		t.Errorf("the line does not round-trip: %v", err)
 	}
 }
 
@@ -92,7 +92,7 @@ func FuzzDecodeLine(f *testing.F) {
 		}
 		again, err := DecodeLine(l.Append(nil))
 		if err != nil || len(again) != len(l) {
-			t.Errorf("%v becomes %v, %v", l, again, err)
+			t.Errorf("%v round-trips to %v, %v", l, again, err)
 		}
 	})
 }

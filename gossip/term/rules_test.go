@@ -60,6 +60,6 @@ func TestPromises(t *testing.T) {
 func TestOpens(t *testing.T) {
 	m := Member{Self: 2, Role: Candidate, Members: []crdt.NodeNumber{2, 3}}
 	if !m.Opens([]Peer{{Number: 3}}) || m.Opens([]Peer{{Number: 3}, {Number: 4}}) {
-		t.Error("a term opens without the promise of all")
+		t.Error("a term opens before all members have promised")
 	}
 }

@@ -37,7 +37,7 @@ func (m *machines) clients(seed uint64) *clients {
 	ctx, stop := context.WithCancel(context.Background())
 	c.stop = stop
 	for i := range clientsAtOnce {
-		one := &client{clients: c, id: i, rng: rand.New(rand.NewPCG(seed, uint64(i)+10)), known: map[string]uint64{}} //nolint:gosec // chances are to be repeatable
+		one := &client{clients: c, id: i, rng: rand.New(rand.NewPCG(seed, uint64(i)+10)), known: map[string]uint64{}} //nolint:gosec // the random sequence must be reproducible
 		c.group.Go(func() { one.run(ctx) })
 	}
 	m.t.Cleanup(func() { c.end() })
@@ -57,7 +57,7 @@ func (c *clients) add(call history.Call) {
 	c.calls = append(c.calls, call)
 }
 
-// key returns the name of one of the present objects.
+// key returns the name of one of the current objects.
 func (c *clients) key(rng *rand.Rand) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

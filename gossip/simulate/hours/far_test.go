@@ -19,7 +19,7 @@ func TestFarMembers(t *testing.T) {
 				m.Net.SetLatency(roundTrip/2, roundTrip/20)
 				leader := m.Nodes[0]
 				simulate.Pass(time.Minute)
-				m.await("one part", func() bool { return m.united(m.Nodes) })
+				m.await("all nodes share one term", func() bool { return m.united(m.Nodes) })
 				terms := len(m.of(leader).Position().Terms)
 				for i := range 60 {
 					began := time.Now()
@@ -30,16 +30,16 @@ func TestFarMembers(t *testing.T) {
 					simulate.Pass(time.Second)
 				}
 				if now := len(m.of(leader).Position().Terms); now != terms {
-					t.Errorf("%d terms have begun in a minute", now-terms)
+					t.Errorf("%d terms began within a minute", now-terms)
 				}
 				m.put(leader, "last", "1")
 				m.kill(leader)
 				simulate.Pass(20 * time.Second)
 				if !m.has(m.Nodes[1], "last") {
-					t.Error("a write that was answered is gone with its leader")
+					t.Error("an acknowledged write was lost with its leader")
 				}
 				m.start(leader)
-				m.await("one part again", func() bool { return m.united(m.Nodes) })
+				m.await("all nodes share one term again", func() bool { return m.united(m.Nodes) })
 			})
 		})
 	}

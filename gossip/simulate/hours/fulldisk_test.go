@@ -13,7 +13,7 @@ import (
 	"github.com/mootkube/moot/gossip/store"
 )
 
-// diskWithRoom has room unless it is full.
+// diskWithRoom is a disk that a test can mark as full.
 type diskWithRoom struct {
 	vfs.FS
 	full *atomic.Bool
@@ -42,13 +42,13 @@ func TestLeadersDiskFills(t *testing.T) {
 			simulate.Pass(10 * time.Second)
 			m.start(n)
 		}
-		m.await("one part", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes share one term", func() bool { return m.united(m.Nodes) })
 		leads := func() bool { l, ok := rest[1].Agent.Leader(); return ok && l.Name == oldest.Name }
 		if !leads() {
 			t.Fatalf("%s does not lead", oldest.Name)
 		}
 		full.Store(true)
-		m.await("another leads", func() bool { return !leads() })
+		m.await("another node leads", func() bool { return !leads() })
 		m.Net.Reset(oldest.Addr.Addr()) // members exchange their ages on reconnect
 		for range 30 {
 			simulate.Pass(time.Second)
@@ -58,7 +58,7 @@ func TestLeadersDiskFills(t *testing.T) {
 		}
 		m.put(rest[0], "written", "meanwhile")
 		full.Store(false)
-		m.await("one part again", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes share one term again", func() bool { return m.united(m.Nodes) })
 		if leads() {
 			t.Errorf("%s leads in the end", oldest.Name)
 		}
@@ -85,6 +85,6 @@ func TestFollowersDiskFills(t *testing.T) {
 			}
 		}
 		full.Store(false)
-		m.await("one part again", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes share one term again", func() bool { return m.united(m.Nodes) })
 	})
 }

@@ -30,7 +30,7 @@ func TestHours(t *testing.T) {
 	for ; lived < goal && !t.Failed(); seed++ {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) { lived += live(t, seed) })
 	}
-	t.Logf("%v of nodes in %v", lived.Round(time.Minute), time.Since(began).Round(time.Second))
+	t.Logf("simulated %v of node time in %v", lived.Round(time.Minute), time.Since(began).Round(time.Second))
 }
 
 const faults = 20 // per cluster
@@ -45,11 +45,11 @@ func live(t *testing.T, seed uint64) (lived time.Duration) {
 		c := m.clients(seed)
 		for range faults {
 			done = append(done, fmt.Sprint(time.Since(c.began), ": ", m.fault()))
-			m.await("all is well again", func() bool { return m.united(m.Nodes) })
+			m.await("the cluster recovers", func() bool { return m.united(m.Nodes) })
 			simulate.Pass(time.Duration(m.rng.Int64N(int64(20 * time.Second))))
 		}
 		calls, nothing = c.end(), c.nothing
-		m.await("all is well in the end", func() bool { return m.united(m.Nodes) })
+		m.await("the cluster recovers at the end", func() bool { return m.united(m.Nodes) })
 		lived = time.Since(c.began) * time.Duration(nodes)
 	})
 	violations, undecided := history.CheckObjects(calls, time.Minute)

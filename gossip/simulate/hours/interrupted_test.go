@@ -43,19 +43,19 @@ func TestInterruptedWrite(t *testing.T) {
 				if c.before != nil {
 					m.do(next, *c.before)
 				}
-				m.await("all have it", func() bool { return m.united(m.Nodes) })
+				m.await("all nodes have the write", func() bool { return m.united(m.Nodes) })
 				simulate.Pass(10 * time.Second)
 				m.Net.PowerOff(leader.Addr.Addr())
 				ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 				defer cancel()
 				if _, err := m.of(leader).Txn(ctx, store.Txn{Then: []store.Op{c.first}}); err == nil {
-					t.Fatal("the write has been answered")
+					t.Fatal("the write succeeded, want an error")
 				}
 				m.kill(leader)
 				simulate.Pass(10 * time.Second)
 				m.do(next, c.next)
 				m.start(leader)
-				m.await("one part", func() bool { return m.united(m.Nodes) })
+				m.await("all nodes share one term", func() bool { return m.united(m.Nodes) })
 				conflicts, err := m.of(next).Conflicts(t.Context())
 				if err != nil {
 					t.Fatal(err)
@@ -66,9 +66,9 @@ func TestInterruptedWrite(t *testing.T) {
 				for _, n := range m.Nodes {
 					switch {
 					case c.want == "" && m.has(n, "it"):
-						t.Errorf("on %s the deleted object is back", n.Name)
+						t.Errorf("the deleted object reappeared on %s", n.Name)
 					case c.want != "" && !strings.Contains(m.value(n, "it"), c.want):
-						t.Errorf("on %s it is %s, want %s", n.Name, m.value(n, "it"), c.want)
+						t.Errorf("the value on %s is %s, want %s", n.Name, m.value(n, "it"), c.want)
 					}
 				}
 			})
@@ -87,13 +87,13 @@ func TestInterruptedMerge(t *testing.T) {
 		m := newMachines(t, 3, 1, nil)
 		leader, next, apart := m.Nodes[0], m.Nodes[1], m.Nodes[2]
 		m.do(leader, object(`"a":"0"`))
-		m.await("all have it", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes have the write", func() bool { return m.united(m.Nodes) })
 		m.partition(apart)
 		m.do(apart, object(`"a":"0","b":"1"`))
 		m.Net.SetLatency(50*time.Millisecond, time.Millisecond)
 		simulate.Pass(time.Second)
 		m.Net.Heal()
-		m.await("the leader has more than it shows", func() bool { return m.of(leader).Position().Revision > m.of(leader).Revision() })
+		m.await("the leader has revisions that are not visible yet", func() bool { return m.of(leader).Position().Revision > m.of(leader).Revision() })
 		m.Net.Break(leader.Addr.Addr(), next.Addr.Addr())
 		m.Net.PowerOff(apart.Addr.Addr())
 		m.kill(leader)
@@ -103,11 +103,11 @@ func TestInterruptedMerge(t *testing.T) {
 		m.do(next, object(`"a":"0","c":"2"`))
 		m.Net.Heal()
 		m.start(leader)
-		m.await("two are one part", func() bool { return m.united(m.Nodes[:2]) })
+		m.await("two nodes share one history", func() bool { return m.united(m.Nodes[:2]) })
 		m.start(apart)
-		m.await("all are", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes share one history", func() bool { return m.united(m.Nodes) })
 		if got := m.value(next, "it"); !strings.Contains(got, `"b":"1"`) || !strings.Contains(got, `"c":"2"`) {
-			t.Errorf("an answered update is gone: %s", got)
+			t.Errorf("an acknowledged update was lost: %s", got)
 		}
 	})
 }

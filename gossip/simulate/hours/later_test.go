@@ -46,7 +46,7 @@ func laterEditStays(t *testing.T, away int, awayFirst bool, ahead time.Duration)
 	m.machine[m.Nodes[2]].wrong.Store(int64(ahead))
 	first, second := m.Nodes[(away+1)%3], m.Nodes[away]
 	m.put(first, "edited", "before")
-	m.await("all have it", func() bool { return m.united(m.Nodes) })
+	m.await("all nodes have the write", func() bool { return m.united(m.Nodes) })
 	simulate.Pass(10 * time.Second) // clocks are compared
 	m.partition(m.Nodes[away])
 	if awayFirst {
@@ -56,8 +56,8 @@ func laterEditStays(t *testing.T, away int, awayFirst bool, ahead time.Duration)
 	simulate.Pass(10 * time.Millisecond)
 	m.put(second, "edited", "later")
 	m.Net.Heal()
-	m.await("one part again", func() bool { return m.united(m.Nodes) })
+	m.await("all nodes share one term again", func() bool { return m.united(m.Nodes) })
 	if got := m.value(first, "edited"); !strings.Contains(got, "later") {
-		t.Errorf("the later edit is gone: %s", got)
+		t.Errorf("the later edit was lost: %s", got)
 	}
 }

@@ -45,7 +45,7 @@ type machine struct {
 	store *store.Store
 	ran   chan error
 	enter context.CancelFunc
-	in    chan struct{} // closed when it serves, or has given up
+	in    chan struct{} // closed when the node serves, or is stopped before that
 }
 
 // firstDay moves the clock into the range of revisions. A synctest bubble's clock starts before
@@ -58,7 +58,7 @@ func newMachines(t *testing.T, n int, seed uint64, change func(*store.Config)) *
 	simulate.Pass(firstDay)
 	m := &machines{
 		Cluster: simulate.NewCluster(simulate.NewNetwork(seed), n), t: t, dir: t.TempDir(), change: change,
-		rng: rand.New(rand.NewPCG(seed, 3)), machine: map[*simulate.Node]*machine{}, //nolint:gosec // chances are to be repeatable
+		rng: rand.New(rand.NewPCG(seed, 3)), machine: map[*simulate.Node]*machine{}, //nolint:gosec // the random sequence must be reproducible
 	}
 	if os.Getenv("MOOT_GOSSIP_LOG") != "" {
 		m.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))
@@ -84,7 +84,7 @@ func newMachines(t *testing.T, n int, seed uint64, change func(*store.Config)) *
 		m.start(node)
 		simulate.Pass(time.Millisecond) // so that start times differ
 	}
-	m.await("one part", func() bool { return m.united(m.Nodes) })
+	m.await("all nodes share one term", func() bool { return m.united(m.Nodes) })
 	for _, node := range m.Nodes {
 		m.do(node, store.Op{Kind: store.OpPut, Key: []byte("/moot/members/" + node.Name), Value: fmt.Appendf(nil,
 			`{"number":%d,"address":%q,"version":"v1.0.0"}`, node.Number, node.Addr)})
@@ -291,13 +291,13 @@ func (m *machines) interrupt(n *simulate.Node, kept int) {
 	}
 }
 
-// at is a node that is up.
+// at is a running node.
 type at struct {
 	name  string
 	store *store.Store
 }
 
-// pick returns one of the nodes that are up, and false when none is.
+// pick returns a random running node, or false if there is none.
 func (m *machines) pick(rng *rand.Rand) (at, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

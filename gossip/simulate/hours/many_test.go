@@ -15,12 +15,12 @@ func TestManyMembers(t *testing.T) {
 		m := newMachines(t, 9, 1, nil)
 		simulate.Pass(5 * time.Second)
 		terms := len(m.of(m.Nodes[0]).Position().Terms)
-		if terms > 50 { // mostly 3 to 5, and once in a hundred starts 20
-			t.Errorf("%d terms have begun in the first seconds", terms)
+		if terms > 50 { // usually 3 to 5; about 20 in one start out of a hundred
+			t.Errorf("%d terms began in the first seconds", terms)
 		}
 		simulate.Pass(10 * time.Second)
 		if now := len(m.of(m.Nodes[0]).Position().Terms); now != terms {
-			t.Errorf("%d more terms have begun, though nothing happened", now-terms)
+			t.Errorf("%d more terms began without any fault", now-terms)
 		}
 	})
 }

@@ -54,7 +54,7 @@ func (m *machines) partition(some ...*simulate.Node) {
 		}
 	}
 	m.Net.Partition(addrs...)
-	m.await("two parts", func() bool { return m.united(some) && m.united(rest) })
+	m.await("each side has its own term", func() bool { return m.united(some) && m.united(rest) })
 }
 
 func member(n *simulate.Node, of []*simulate.Node) bool { return slices.Contains(of, n) }
@@ -79,7 +79,7 @@ func TestLongPartition(t *testing.T) {
 			m.put(n1, fmt.Sprint("old-", i), "1")
 		}
 		had := m.of(n1).Vector()
-		m.await("all have it", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes have the write", func() bool { return m.united(m.Nodes) })
 		m.partition(n3)
 		simulate.Pass(15 * time.Minute) // the absent members have received nothing since
 		for i, n := range []*simulate.Node{n1, n3} {
@@ -93,16 +93,16 @@ func TestLongPartition(t *testing.T) {
 		}
 		simulate.Pass(time.Minute)
 		if m.forgot(n1, had) || m.forgot(n3, had) {
-			t.Error("a delete is forgotten that a member which is away has not seen")
+			t.Error("a tombstone was dropped before an absent member saw it")
 		}
 		m.Net.Heal()
-		m.await("one part again", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes share one term again", func() bool { return m.united(m.Nodes) })
 		for name, there := range map[string]bool{"old-0": false, "old-1": false, "old-2": true, "old-3": true, "new-n1": true, "new-n3": true} {
 			if m.has(n2, name) != there {
 				t.Errorf("%s exists: %v, want %v", name, !there, there)
 			}
 		}
-		m.await("deletes that all have seen are forgotten", func() bool {
+		m.await("tombstones that all members have seen are dropped", func() bool {
 			m.put(n1, "busy", "1")
 			return m.forgot(n1, had)
 		})
@@ -131,7 +131,8 @@ func TestPartitions(t *testing.T) {
 	}
 }
 
-// seeds returns the first seed and how many to try: MOOT_SEED and MOOT_SEEDS, or few.
+// seeds returns the first seed and the number of seeds, from MOOT_SEED and MOOT_SEEDS. The default
+// number is few.
 func seeds(t *testing.T, few uint64) (first, count uint64) {
 	t.Helper()
 	first, count = 1, few
@@ -186,7 +187,7 @@ func (p *partitioner) change() {
 	p.say("", "change %d of %s, whose clock is %v wrong", what, n.Name, time.Duration(own.wrong.Load()))
 	if n.Agent == nil {
 		p.start(n)
-		p.await("it is back", func() bool { return p.united(p.Nodes) })
+		p.await("the node rejoins", func() bool { return p.united(p.Nodes) })
 	}
 }
 
@@ -212,10 +213,10 @@ func (p *partitioner) split() {
 	}
 	p.Net.Heal()
 	p.say("", "healed")
-	p.await("one part again", func() bool { return p.united(p.Nodes) })
+	p.await("all nodes share one term again", func() bool { return p.united(p.Nodes) })
 }
 
-// write does something to one object, through a node of the side that it belongs to.
+// write changes one object through a node on the side that owns the object.
 func (p *partitioner) write(side map[string]*simulate.Node, n *simulate.Node, some []*simulate.Node) {
 	p.t.Helper()
 	name := fmt.Sprint("c", len(p.names))

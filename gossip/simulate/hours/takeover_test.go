@@ -16,7 +16,7 @@ func TestReadAfterTakeover(t *testing.T) {
 		m := newMachines(t, 3, 1, nil)
 		leader, next := m.Nodes[0], m.Nodes[1]
 		m.put(next, "written", "before")
-		m.await("all have it", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes have the write", func() bool { return m.united(m.Nodes) })
 		simulate.Pass(10 * time.Second)
 		m.Net.Break(leader.Addr.Addr(), next.Addr.Addr())
 		m.put(leader, "written", "last")
@@ -25,7 +25,7 @@ func TestReadAfterTakeover(t *testing.T) {
 			simulate.Pass(time.Millisecond)
 		}
 		if got := m.value(next, "written"); !strings.Contains(got, "last") {
-			t.Errorf("it reads %s", got)
+			t.Errorf("the new leader reads %s", got)
 		}
 		if now := m.of(next).Position().Terms.Last().Leader; now != next.Number {
 			t.Errorf("node %d leads, not %s", now, next.Name)

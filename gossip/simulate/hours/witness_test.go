@@ -18,7 +18,7 @@ func TestSlowWitness(t *testing.T) {
 		m := newMachines(t, 3, 1, nil)
 		leader, next, witness := m.Nodes[0], m.Nodes[1], m.Nodes[2]
 		m.put(next, "written", "before")
-		m.await("all have it", func() bool { return m.united(m.Nodes) })
+		m.await("all nodes have the write", func() bool { return m.united(m.Nodes) })
 		simulate.Pass(10 * time.Second)
 		if first := m.of(next).Position().Terms.Last().Leader; first != leader.Number {
 			t.Fatalf("node %d leads, not %s", first, leader.Name)
@@ -29,15 +29,15 @@ func TestSlowWitness(t *testing.T) {
 		m.kill(leader)
 		simulate.Pass(1500 * time.Millisecond)
 		if now := m.of(next).Position().Terms.Last().Leader; now != leader.Number {
-			t.Errorf("%s leads without %s", next.Name, witness.Name)
+			t.Errorf("%s became leader without waiting for %s", next.Name, witness.Name)
 		}
 		m.Net.Heal()
 		m.Net.PowerOn(witness.Addr.Addr())
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		m.await("a read", func() bool { return m.of(next).Fresh(ctx) == nil })
+		m.await("a read succeeds", func() bool { return m.of(next).Fresh(ctx) == nil })
 		if got := m.value(next, "written"); !strings.Contains(got, "last") {
-			t.Errorf("the last write is gone: %s", got)
+			t.Errorf("the last write was lost: %s", got)
 		}
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 const anyFault = LinkFailure | Isolate | Pause | Crash
 
-// TestProtocol explores what two and three nodes reach in seconds.
+// TestProtocol explores the states of two and three nodes that can be checked in seconds.
 func TestProtocol(t *testing.T) {
 	checkAll(t, []Config{
 		{Nodes: 2, Writes: 1, Faults: anyFault | LostAnswer | Handover, Progress: true},
@@ -31,7 +31,7 @@ func long(t *testing.T) {
 	t.Cleanup(func() { debug.SetGCPercent(percent) })
 }
 
-// TestProtocolLong explores what two to four nodes reach, 77 million states in all.
+// TestProtocolLong explores the states of two to four nodes, 77 million in total.
 func TestProtocolLong(t *testing.T) {
 	long(t)
 	configs := []Config{
@@ -59,7 +59,7 @@ func checkAll(t *testing.T, configs []Config) {
 			}
 			r := Check(c)
 			if r.Broken != NoProperty {
-				t.Fatalf("broken: %v\n%s", r.Broken, strings.Join(r.Trace, "\n"))
+				t.Fatalf("violated: %v\n%s", r.Broken, strings.Join(r.Trace, "\n"))
 			}
 			end := "all states"
 			if !r.Complete {

@@ -71,7 +71,7 @@ func TestTermPackage(t *testing.T) {
 			r := m.check()
 			t.Logf("%d states", r.States)
 			if r.Broken != NoProperty {
-				t.Fatalf("broken: %v\n%s", r.Broken, strings.Join(r.Trace, "\n"))
+				t.Fatalf("violated: %v\n%s", r.Broken, strings.Join(r.Trace, "\n"))
 			}
 			if own := Check(c); r.States != own.States {
 				t.Errorf("the model's own decisions lead to %d states", own.States)

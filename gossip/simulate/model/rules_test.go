@@ -11,7 +11,7 @@ type smallest struct {
 	without []removal
 }
 
-// removal says which property breaks without a rule.
+// removal names the property that is violated without a rule.
 type removal struct {
 	rule   Rule
 	breaks Property
@@ -80,7 +80,7 @@ func TestEveryRuleIsNeededLong(t *testing.T) {
 
 func (s smallest) run(t *testing.T) {
 	if r := Check(s.check); r.Broken != NoProperty {
-		t.Errorf("%+v breaks with all rules: %v\n%s", s.check, r.Broken, strings.Join(r.Trace, "\n"))
+		t.Errorf("%+v fails with all rules enabled: %v\n%s", s.check, r.Broken, strings.Join(r.Trace, "\n"))
 	}
 	for _, removal := range s.without {
 		t.Run(removal.rule.String(), func(t *testing.T) {
@@ -90,7 +90,7 @@ func (s smallest) run(t *testing.T) {
 			if r.Broken != removal.breaks || len(r.Trace) != 1+r.Steps {
 				t.Errorf("want: %v", removal.breaks)
 			}
-			t.Logf("breaks: %v\n%s", r.Broken, strings.Join(r.Trace, "\n"))
+			t.Logf("violated: %v\n%s", r.Broken, strings.Join(r.Trace, "\n"))
 		})
 	}
 }
