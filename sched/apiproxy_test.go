@@ -90,7 +90,7 @@ func dial(t *testing.T, addr string) net.Conn {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = conn.Close() }) // most tests have the proxy reset it
+	t.Cleanup(func() { _ = conn.Close() }) // in most tests the proxy has reset it
 	return conn
 }
 
@@ -112,7 +112,7 @@ func TestProxyForwards(t *testing.T) {
 	say(t, first, "one")
 	say(t, second, "two")
 	say(t, first, "three")
-	// The end of one direction passes through and the answer still arrives.
+	// A half-close is forwarded, and the response still arrives.
 	if _, err := fmt.Fprintln(second, "last"); err != nil {
 		t.Fatal(err)
 	}
@@ -136,11 +136,11 @@ func TestRevokedProxyLetsNothingThrough(t *testing.T) {
 	g.revoke()
 	seen := server.seen()
 	for _, conn := range conns {
-		// A writer that hung and wakes now is refused, and so is a new connection.
+		// A writer that resumes after hanging is refused, and so is a new connection.
 		_, writeErr := fmt.Fprintln(conn, "after")
 		_, readErr := conn.Read(make([]byte, 1))
 		if writeErr == nil && readErr == nil {
-			t.Error("a connection of the term still works")
+			t.Error("a connection of the revoked term still works")
 		}
 	}
 	if conn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
@@ -153,7 +153,7 @@ func TestRevokedProxyLetsNothingThrough(t *testing.T) {
 	if next := mustOpen(t, 3, server.addr); next.listener.Addr().(*net.TCPAddr).IP.Equal(g.listener.Addr().(*net.TCPAddr).IP) {
 		t.Error("two terms share an address")
 	}
-	g.revoke() // a second time does nothing
+	g.revoke() // revoking twice has no effect
 }
 
 // Data sent after a pause does not get through, even before the watchdog's next tick.
@@ -205,7 +205,7 @@ func TestProxyWithoutServer(t *testing.T) {
 	}
 	g := mustOpen(t, 4, target)
 	if _, err := dial(t, g.listener.Addr().String()).Read(make([]byte, 1)); err == nil {
-		t.Error("read something from a server that is not there")
+		t.Error("read data although no server is running")
 	}
 }
 

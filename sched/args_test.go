@@ -28,10 +28,10 @@ func TestControllerArgs(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := options.NodeLifecycleController.NodeMonitorGracePeriod.Duration.String(); got != "7s" {
-		t.Errorf("the user's grace period is %s", got)
+		t.Errorf("grace period is %s, want the user's 7s", got)
 	}
 	if got := options.NodeLifecycleController.NodeMonitorPeriod; got.Duration != nodeCheckPeriod {
-		t.Errorf("our period is %s", got)
+		t.Errorf("node monitor period is %s, want nodeCheckPeriod", got)
 	}
 	if options.DeploymentController.ConcurrentDeploymentSyncs != 9 || strings.Join(options.Generic.Controllers, ",") != "*,-ttl-controller" {
 		t.Errorf("user's flags are lost: %v %v", options.DeploymentController.ConcurrentDeploymentSyncs, options.Generic.Controllers)
@@ -64,7 +64,7 @@ func TestSchedulerArgs(t *testing.T) {
 	}
 	// The scheduler checks its flag sets to see which flags were set.
 	if !options.Flags.FlagSet("deprecated").Changed("kubeconfig") || !options.Flags.FlagSet("leader election").Changed("leader-elect") {
-		t.Error("the daemon's own flags are not seen")
+		t.Error("the daemon's own flags are not marked as set")
 	}
 	for _, arg := range []string{"write-config-to=/x", "master=https://x", "nonsense"} {
 		options := schedoptions.NewOptions()
@@ -85,7 +85,7 @@ func TestCheckArgs(t *testing.T) {
 	const config = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n"
 	for name, test := range map[string]struct {
 		controller, scheduler []string
-		want                  string // none when it is empty
+		want                  string // empty: no error
 	}{
 		"good":              {[]string{"node-monitor-grace-period=7s"}, []string{"profiling"}, ""},
 		"file":              {nil, []string{file(config + "parallelism: 8\nleaderElection: {leaderElect: true, resourceLock: x}\n")}, ""},

@@ -20,7 +20,7 @@ import (
 	"k8s.io/kubernetes/pkg/controller/nodelifecycle"
 )
 
-// noEvents is a client whose requests below RESTClient, which are Events, fail.
+// noEvents is a client whose raw RESTClient requests fail. Only Events use them.
 type noEvents struct {
 	*fake.Clientset
 	rest rest.Interface
@@ -51,7 +51,7 @@ func TestClockSetBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	if taken.kubeletGrace != cfg.NodeGrace || !taken.evicts {
-		t.Errorf("the leader takes over %+v", taken)
+		t.Errorf("settings taken over from upstream: %+v, want the default grace and eviction", taken)
 	}
 	set := options.NodeLifecycleController
 	synctest.Test(t, func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestClockSetBack(t *testing.T) {
 		}
 		pass(10*time.Second, "a")
 		if !isEvicted(get("b")) || isEvicted(get("a")) {
-			t.Errorf("b was given up: taints of a %v, of b %v", get("a").Spec.Taints, get("b").Spec.Taints)
+			t.Errorf("want only b tainted after it was marked dead: taints of a %v, of b %v", get("a").Spec.Taints, get("b").Spec.Taints)
 		}
 		cancel()
 		<-done

@@ -18,7 +18,7 @@ type bench struct {
 	work *work
 	wake chan struct{}
 	jobs func() []job
-	gap  time.Duration // of jobs that are to be done again; zero: once
+	gap  time.Duration // interval of repeating jobs; zero: run once
 }
 
 func newBench() *bench {
@@ -81,7 +81,7 @@ func TestWorkIsTriedAgain(t *testing.T) {
 				err := answers[0]
 				answers = answers[1:]
 				if apierrors.IsConflict(err) {
-					version = "2" // the newer one arrives
+					version = "2" // a newer version arrives
 				}
 				return err
 			}}}
@@ -112,7 +112,7 @@ func TestWorkIsDoneEvery(t *testing.T) {
 		b.run(t.Context(), 95*time.Second)
 		b.work.wait()
 		if ran != 10 {
-			t.Errorf("ran %d times in 95 s, every 10 s", ran)
+			t.Errorf("ran %d times in 95 s with an interval of 10 s", ran)
 		}
 	})
 }
@@ -152,12 +152,12 @@ func TestWorkIsBounded(t *testing.T) {
 		b.run(ctx, 41*time.Second)
 		b.work.wait()
 		if most != workPods || len(done) != 100 || nodeAt != 0 {
-			t.Errorf("%d at a time, %d done, the node after %s", most, len(done), nodeAt)
+			t.Errorf("%d concurrent jobs, %d done, the node's job ran after %s", most, len(done), nodeAt)
 		}
 	})
 }
 
-// Replacements start at the rate that the nodes which are left can handle.
+// Replacements start at a rate that the remaining nodes can handle.
 func TestWorkIsPaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBench()

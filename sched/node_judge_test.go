@@ -11,12 +11,13 @@ import (
 
 var testRules = rules{evictionDelay: 5 * time.Minute, massFailureWindow: 5 * time.Second, startupGrace: time.Minute, kubeletGrace: 30 * time.Second}
 
-// at is a moment of the tests' time.
+// at returns a time relative to the tests' fixed start time.
 func at(seconds float64) time.Time {
 	return time.Unix(1_800_000_000, 0).Add(time.Duration(seconds * float64(time.Second)))
 }
 
-// parseMembers reads members, and whose pods were released: "n1 dead@-3 released n2 alive …".
+// parseMembers parses members and whether their pods were released: "n1 dead@-3 released n2 alive
+// …".
 func parseMembers(t *testing.T, text string) ([]NodeHealth, map[string]bool) {
 	t.Helper()
 	var members []NodeHealth
@@ -96,7 +97,7 @@ func TestJudge(t *testing.T) {
 			members, released := parseMembers(t, tt.members)
 			judged := judge(at(0), testRules, members, released)
 			if len(judged) != len(members) {
-				t.Fatalf("%d judgements of %d members", len(judged), len(members))
+				t.Fatalf("%d judgements for %d members", len(judged), len(members))
 			}
 			if got := show(judged); got != tt.want && !manyMatch(judged, tt.want) {
 				t.Errorf("got  %s\nwant %s", got, tt.want)
@@ -155,7 +156,7 @@ func TestJudgeWhoseDeathCounts(t *testing.T) {
 		name    string
 		rules   rules
 		members string
-		want    string // name@silence of those whose pods are replaced
+		want    string // name@silence of the members whose pods are replaced
 	}{
 		{"one of three", testRules, "n1 alive n2 dead@-1 n3 alive", "n2@-1"},
 		{"two of three at once", testRules, "n1 alive n2 dead@-1 n3 dead@-1", "n2@-1 n3@-1"},
@@ -186,7 +187,7 @@ func TestJudgeWhoseDeathCounts(t *testing.T) {
 			if r := tt.rules; !r.woke.IsZero() {
 				for name, j := range judge(r.woke.Add(r.wakeGrace), r, members, released) {
 					if j.lost && j.silent.IsZero() {
-						t.Errorf("%s is not replaced after the grace: %+v", name, j)
+						t.Errorf("%s is not replaced after the grace period: %+v", name, j)
 					}
 				}
 			}
@@ -237,14 +238,14 @@ func TestJudgementExpiry(t *testing.T) {
 				isDue = isDue || !j.until.IsZero() && !now.Before(j.until)
 			}
 			if show(judged) != show(last) && !isDue {
-				t.Errorf("%s: at %.2fs %s became %s, unannounced", text, float64(ms)/1000, show(last), show(judged))
+				t.Errorf("%s: at %.2fs %s became %s before any judgement expired", text, float64(ms)/1000, show(last), show(judged))
 			}
 			if isDue {
 				last = judged
 			}
 			for name, j := range judged {
 				if !j.until.IsZero() && !j.until.After(now) {
-					t.Fatalf("%s: at %.2fs %s is to be looked at again in the past", text, float64(ms)/1000, name)
+					t.Fatalf("%s: at %.2fs the judgement of %s has already expired", text, float64(ms)/1000, name)
 				}
 			}
 		}
@@ -274,7 +275,7 @@ func TestJudgeConsecutiveCrashes(t *testing.T) {
 			}
 		}
 		if len(released) != i+1 {
-			t.Fatalf("after %d deaths %d are given up", i+1, len(released))
+			t.Fatalf("after %d failures %d nodes are released", i+1, len(released))
 		}
 		now = now.Add(5 * time.Second)
 	}

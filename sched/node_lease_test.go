@@ -9,8 +9,8 @@ import (
 	"k8s.io/client-go/kubernetes/fake"
 )
 
-// TestLeaseIsLeftToItsNode: a Lease that its kubelet renews is not written by the
-// leader too, since one of the two would be refused.
+// TestLeaseIsLeftToItsNode checks that the leader does not write a Lease that its kubelet renews,
+// because one of the two writes would conflict.
 func TestLeaseIsLeftToItsNode(t *testing.T) {
 	lease := &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Name: "n2", Namespace: corev1.NamespaceNodeLease, ResourceVersion: "1"}}
 	nc := &nodeController{client: fake.NewClientset(lease)}
@@ -27,7 +27,7 @@ func TestLeaseIsLeftToItsNode(t *testing.T) {
 		}
 	}
 	if reconcile() {
-		t.Error("a Lease that nobody renews is left alone")
+		t.Error("an idle Lease counts as renewed")
 	}
 	lease.ResourceVersion = "2"
 	if _, err := nc.client.CoordinationV1().Leases(lease.Namespace).Update(t.Context(), lease, metav1.UpdateOptions{}); err != nil {

@@ -63,38 +63,38 @@ func TestMarkNodeDead(t *testing.T) {
 		gone := apply(t, before, markNodeDead(before, 5, now))
 		c := nodeReady(gone)
 		if c.Status != corev1.ConditionUnknown || c.Reason != reasonDead || c.LastHeartbeatTime.IsZero() {
-			t.Fatalf("given up: %+v", c)
+			t.Fatalf("Ready condition after marking the node dead: %+v", c)
 		}
 		if !isReleased(gone) {
-			t.Error("not released")
+			t.Error("the dead node is not released")
 		}
 		if isStarting(before) || !isStarting(gone) {
-			t.Errorf("was %s: the node's pods wait before it was given up: %v, and until it is healthy: %v", status, isStarting(before), isStarting(gone))
+			t.Errorf("status was %s: isStarting is %v before the node is marked dead and %v after, want false and true", status, isStarting(before), isStarting(gone))
 		}
 		away := gone.DeepCopy()
 		away.Spec.Taints = append(away.Spec.Taints, corev1.Taint{Key: taintAway, Effect: corev1.TaintEffectNoSchedule})
 		if isReleased(away) {
-			t.Error("released although its pods wait for it")
+			t.Error("the node is released although its pods wait for it")
 		}
 		if len(gone.Status.Conditions) != 2 || gone.Status.Conditions[0].Status != corev1.ConditionFalse {
 			t.Errorf("other conditions have changed: %+v", gone.Status.Conditions)
 		}
 		if markNodeDead(gone, 5, now) != nil {
-			t.Error("given up twice")
+			t.Error("the node was marked dead twice")
 		}
 		if unmarkNodeDead(gone, 6, now) != nil {
-			t.Error("taken back for another run of the member")
+			t.Error("the mark was removed for another run of the member")
 		}
 		if back := nodeReady(apply(t, gone, unmarkNodeDead(gone, 5, now))); back.Status != status || back.Reason == reasonDead {
-			t.Errorf("was %s, taken back as %+v", status, back)
+			t.Errorf("status was %s, restored as %+v", status, back)
 		}
 	}
 	if n := testNode(corev1.ConditionUnknown); markNodeDead(n, 5, now) != nil || unmarkNodeDead(n, 5, now) != nil {
-		t.Error("upstream's mark was touched")
+		t.Error("a condition set by upstream was changed")
 	}
 	fresh := &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n2"}}
 	if markNodeDead(fresh, 5, now) != nil {
-		t.Error("gave up a node that never reported")
+		t.Error("a node that never reported was marked dead")
 	}
 	if isReleased(fresh) {
 		t.Error("a node that never reported counts as released")
@@ -104,7 +104,7 @@ func TestMarkNodeDead(t *testing.T) {
 func TestTaintNode(t *testing.T) {
 	before := testNode(corev1.ConditionTrue)
 	if taintNode(before, false) != nil {
-		t.Error("opened a node that is open")
+		t.Error("got a patch to untaint a node without the taint")
 	}
 	closed := before.DeepCopy()
 	var patch patch
@@ -113,7 +113,7 @@ func TestTaintNode(t *testing.T) {
 	}
 	closed.Spec.Taints = patch.Spec.Taints // the list is replaced as a whole
 	if len(closed.Spec.Taints) != 2 || closed.Spec.Taints[0].Key != "mine" || !hasAwayTaint(closed) || taintNode(closed, true) != nil {
-		t.Errorf("closed: %+v", closed.Spec.Taints)
+		t.Errorf("taints after tainting: %+v", closed.Spec.Taints)
 	}
 	if patch.Metadata.ResourceVersion != "7" || patch.Metadata.UID != "u" {
 		t.Errorf("the patch would overwrite others' taints: %+v", patch.Metadata)
@@ -122,11 +122,11 @@ func TestTaintNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(patch.Spec.Taints) != 1 || patch.Spec.Taints[0].Key != "mine" {
-		t.Errorf("opened: %+v", patch.Spec.Taints)
+		t.Errorf("taints after untainting: %+v", patch.Spec.Taints)
 	}
 	last := &corev1.Node{Spec: corev1.NodeSpec{Taints: closed.Spec.Taints[1:]}}
 	if open := apply(t, last, taintNode(last, false)); hasAwayTaint(open) {
-		t.Error("the last taint stays")
+		t.Error("the last taint was not removed")
 	}
 }
 
@@ -136,20 +136,20 @@ func TestMarkPodUnready(t *testing.T) {
 	silent := apply(t, before, markPodUnready(before, 5))
 	c := podReady(silent)
 	if c.Status != corev1.ConditionFalse || !isMarkedUnready(silent) || !c.LastTransitionTime.Equal(&before.Status.Conditions[1].LastTransitionTime) {
-		t.Fatalf("silenced: %+v", c)
+		t.Fatalf("Ready condition after marking the pod unready: %+v", c)
 	}
 	if markPodUnready(silent, 5) != nil || restorePod(before, 5) != nil {
-		t.Error("done twice")
+		t.Error("got a patch for a pod that is already in the wanted state")
 	}
 	if restorePod(silent, 6) != nil {
-		t.Error("restored for another run of the member: its kubelet must say how the pod is")
+		t.Error("restored for another run of the member: its kubelet must report the pod's status")
 	}
 	if back := apply(t, silent, restorePod(silent, 5)); !equality.Semantic.DeepEqual(back.Status, before.Status) {
 		t.Errorf("restored:\n%+v\nwas:\n%+v", back.Status, before.Status)
 	}
 	unready := testPod(corev1.ConditionFalse)
 	if markPodUnready(unready, 5) != nil || restorePod(unready, 5) != nil {
-		t.Error("touched what its kubelet says is not ready")
+		t.Error("patched a pod that its kubelet reports as not ready")
 	}
 }
 
@@ -168,7 +168,7 @@ func TestStripKeepsWhatMatters(t *testing.T) {
 	}
 	n := less.(*corev1.Node)
 	if string(markNodeDead(n, 5, at(0))) != string(markNodeDead(node, 5, at(0))) || string(taintNode(n, true)) != string(taintNode(node, true)) {
-		t.Error("another decision about the stripped node")
+		t.Error("the stripped node gets a different patch")
 	}
 	if !sameNode(n, node) || !samePod(small.(*corev1.Pod), pod) {
 		t.Error("stripping counts as a change")

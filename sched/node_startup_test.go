@@ -17,12 +17,12 @@ func TestAwaitStart(t *testing.T) {
 	}{
 		{0, ready, false},
 		{time.Hour, lost, true},
-		{30 * time.Second, lost, true}, // it may have gone and come meanwhile
+		{30 * time.Second, lost, true}, // it may have gone down and come back in between
 		{30 * time.Second, lost, false},
 		{30 * time.Second, lost, false},
 		{time.Second, ready, false},
 		{time.Second, lost, true},
-		{2 * time.Minute, lost, true}, // it was off
+		{2 * time.Minute, lost, true}, // it was powered off
 	}
 	now := at(0)
 	for i, s := range steps {

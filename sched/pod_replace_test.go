@@ -60,17 +60,17 @@ func TestClassifyLostPods(t *testing.T) {
 				waiting = append(waiting, pod.Name)
 			}
 			if got := strings.Join(replace, " "); got != tt.replace {
-				t.Errorf("replaced are %s, want %s", got, tt.replace)
+				t.Errorf("replaced pods: %s, want %s", got, tt.replace)
 			}
 			if got := strings.Join(waiting, " "); got != tt.waiting {
-				t.Errorf("waiting are %s, want %s", got, tt.waiting)
+				t.Errorf("waiting pods: %s, want %s", got, tt.waiting)
 			}
 		})
 	}
 }
 
-// Each owner gets a pod back before another gets its second, and one that has
-// pods elsewhere comes later.
+// Each owner gets one replacement before any owner gets a second. Owners with pods on other nodes
+// come later.
 func TestUrgentFirst(t *testing.T) {
 	var pods []lostPod
 	for _, name := range []string{"a3", "a1", "a2", "b1", "c2", "c1"} {
@@ -108,16 +108,16 @@ func TestHideHealthTaints(t *testing.T) {
 		return keys
 	}
 	if got := evicts(); len(got) != 2 {
-		t.Errorf("a node given up evicts by %v", got)
+		t.Errorf("eviction taints of a dead node: %v", got)
 	}
 	node.Status.Conditions = []corev1.NodeCondition{{Type: corev1.NodeReady, Status: corev1.ConditionTrue}}
 	if got := evicts(); len(got) != 1 || got[0] != "mine" {
-		t.Errorf("a node that is ready again evicts by %v", got)
+		t.Errorf("eviction taints of a node that is ready again: %v", got)
 	}
 	node.Status.Conditions = nil
 	node.Spec.Taints = append(node.Spec.Taints, corev1.Taint{Key: taintAway, Effect: corev1.TaintEffectNoSchedule})
 	if got := evicts(); len(got) != 1 || got[0] != "mine" {
-		t.Errorf("a node that is waited for evicts by %v", got)
+		t.Errorf("eviction taints of a node whose pods must wait: %v", got)
 	}
 	if len(node.Spec.Taints) != 4 {
 		t.Error("the Node itself was changed")

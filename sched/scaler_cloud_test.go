@@ -18,8 +18,8 @@ import (
 	"github.com/mootkube/moot/sched/autoscale/externalgrpc"
 )
 
-// cloud is a provider of machines with one group, "small", of 1 to 5. Machines start and stop
-// when the test says so.
+// cloud is a machine provider with one group, "small", of 1 to 5 machines. The test decides when
+// machines start and stop.
 type cloud struct {
 	externalgrpc.UnimplementedCloudProviderServer
 	address string
@@ -27,10 +27,10 @@ type cloud struct {
 	mu        sync.Mutex
 	target    int32
 	machines  []*externalgrpc.Instance
-	calls     []string // that change something
-	refusal   string   // of such calls
-	down      string   // the answer to all calls
-	late      bool     // machines that are being deleted look as if they ran
+	calls     []string // mutating calls
+	refusal   string   // error returned by mutating calls
+	down      string   // error returned by all calls
+	late      bool     // machines that are being deleted are reported as running
 	provision time.Duration
 }
 
@@ -68,7 +68,7 @@ func (c *cloud) serve(ctx context.Context, q any, info *grpc.UnaryServerInfo, ha
 	return handle(ctx, q)
 }
 
-// change changes the cloud while it is served.
+// change modifies the cloud while it is serving.
 func (c *cloud) change(change func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -89,7 +89,7 @@ func (c *cloud) off(name string) {
 	c.machines = slices.DeleteFunc(c.machines, func(i *externalgrpc.Instance) bool { return i.GetId() == "cloud://"+name })
 }
 
-// called returns and forgets the calls that were to change something.
+// called returns and clears the recorded mutating calls.
 func (c *cloud) called() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -26,17 +26,17 @@ import (
 
 const minutes = 60.0 // in seconds, for at
 
-// farm is a cluster whose machines are a cloud's. All of its nodes have 2 CPUs.
+// farm is a cluster whose machines belong to a cloud. All of its nodes have 2 CPUs.
 type farm struct {
 	t       *testing.T
 	cloud   *cloud
 	client  *fake.Clientset
 	events  *record.FakeRecorder
 	members []NodeHealth
-	scaler  *scaler // of the leader
+	scaler  *scaler // the leader's scaler
 }
 
-// newFarm has the given nodes, each with its machine. The first leads.
+// newFarm returns a farm with the given nodes, each with a machine. The first node is the leader.
 func newFarm(t *testing.T, nodes ...string) *farm {
 	t.Helper()
 	f := &farm{t: t, cloud: newCloud(t, nodes...), client: fake.NewClientset(), events: record.NewFakeRecorder(1000)}
@@ -69,12 +69,12 @@ func (f *farm) add(o runtime.Object) {
 	}
 }
 
-// member is what the membership says of a node.
+// member returns a node's entry in the member list.
 func (f *farm) member(name string) *NodeHealth {
 	return &f.members[slices.IndexFunc(f.members, func(m NodeHealth) bool { return m.Name == name })]
 }
 
-// run adds a pod of a ReplicaSet that wants that many CPUs. Without a node it waits for one.
+// run adds a ReplicaSet pod that requests cpu. If node is empty, the pod is pending.
 func (f *farm) run(name, cpu, node string, changes ...func(*corev1.Pod)) {
 	f.t.Helper()
 	p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Name: name, UID: types.UID(name), OwnerReferences: []metav1.OwnerReference{{Kind: "ReplicaSet", Name: "web", Controller: new(true)}}}}
@@ -96,7 +96,7 @@ func (f *farm) delete(kind, namespace, name string) {
 	}
 }
 
-// elect makes a node the leader: a new scaler that knows nothing yet.
+// elect makes a node the leader, with a new scaler that has no state.
 func (f *farm) elect(node string) {
 	f.t.Helper()
 	ctx, cancel := context.WithCancel(f.t.Context())
@@ -162,7 +162,7 @@ func byName[T metav1.Object](list []T) map[string]T {
 	return out
 }
 
-// stored are the objects of a kind that the API has.
+// stored returns the API server's objects of a kind.
 func stored[T metav1.Object](f *farm, kind string) map[string]T {
 	f.t.Helper()
 	version := corev1.SchemeGroupVersion

@@ -23,9 +23,9 @@ func TestRemoval(t *testing.T) {
 	s := f.reconcile(0)
 	f.want("status", fmt.Sprint(s.Nodes), fmt.Sprint([]ScalingNode{{Name: "n3", Since: s.Nodes[0].Since, Until: s.Nodes[0].Since.Add(10 * time.Minute)}}))
 	f.reconcile(10*minutes - 1)
-	f.want("nodes that go", f.tainted(), "")
+	f.want("nodes being removed", f.tainted(), "")
 	f.reconcile(10 * minutes)
-	f.want("nodes that go", f.tainted(), "n3")
+	f.want("nodes being removed", f.tainted(), "n3")
 	f.want("Events", f.recorded(), "ScaleDown The node has not been needed for 10m0s. Its pods move away, then its machine is deleted.")
 
 	f.elect("n2")
@@ -34,7 +34,7 @@ func TestRemoval(t *testing.T) {
 	if _, err := f.client.CoreV1().Pods("ns").Get(t.Context(), "c", metav1.GetOptions{}); !apierrors.IsNotFound(err) {
 		t.Errorf("the pod was not evicted: %v", err)
 	}
-	f.run("d", "500m", "n2") // in its place
+	f.run("d", "500m", "n2") // replaces the evicted pod
 	f.want("calls", f.cloud.called(), "")
 
 	f.elect("n1")
@@ -52,7 +52,7 @@ func TestRemoval(t *testing.T) {
 	f.reconcile(10*minutes + 4)
 	s = f.reconcile(10*minutes + 5)
 	if _, err := f.client.CoreV1().Nodes().Get(t.Context(), "n3", metav1.GetOptions{}); !apierrors.IsNotFound(err) || len(s.Nodes) != 0 {
-		t.Errorf("the member is still there: %v, %+v", err, s.Nodes)
+		t.Errorf("the member was not removed: %v, %+v", err, s.Nodes)
 	}
 	f.want("calls and Events", f.cloud.called()+f.recorded(), "")
 }
@@ -81,11 +81,11 @@ func TestRemovalIsCancelled(t *testing.T) {
 			f.run("b", "1", "n2")
 			f.reconcile(0)
 			f.reconcile(10 * minutes)
-			f.want("nodes that go", f.tainted(), "n3")
+			f.want("nodes being removed", f.tainted(), "n3")
 			f.recorded()
 			tt.change(f)
 			s := f.reconcile(10*minutes + 1)
-			f.want("nodes that go", f.tainted(), "")
+			f.want("nodes being removed", f.tainted(), "")
 			f.want("status", s.Nodes[0].Removing, "it stays: "+tt.want)
 			f.want("Events", f.recorded(), "ScaleDownFailed The node stays: "+tt.want+".")
 			f.want("calls", f.cloud.called(), "")
@@ -93,7 +93,7 @@ func TestRemovalIsCancelled(t *testing.T) {
 	}
 }
 
-// A pod that does not go keeps its node.
+// A node is not removed while one of its pods remains.
 func TestPodThatStays(t *testing.T) {
 	f := newFarm(t, "n1", "n2", "n3")
 	f.run("b", "1", "n2")
@@ -104,9 +104,9 @@ func TestPodThatStays(t *testing.T) {
 	f.reconcile(0)
 	f.reconcile(10 * minutes)
 	f.reconcile(10*minutes + 1)
-	f.want("nodes that go", f.tainted(), "n3")
+	f.want("nodes being removed", f.tainted(), "n3")
 	f.reconcile(20*minutes + 2)
-	f.want("nodes that go", f.tainted(), "")
+	f.want("nodes being removed", f.tainted(), "")
 	f.want("calls", f.cloud.called(), "")
 }
 
@@ -120,12 +120,12 @@ func TestOneDeletion(t *testing.T) {
 		f.reconcile(10*minutes + float64(i))
 	}
 	f.want("calls", f.cloud.called(), "delete n3")
-	f.cloud.change(func() { f.cloud.target = 3 }) // it forgot
+	f.cloud.change(func() { f.cloud.target = 3 }) // the provider lost the request
 	f.reconcile(20 * minutes)
 	f.want("calls", f.cloud.called(), "delete n3")
 }
 
-// The next machine may have the ID of one that was deleted.
+// A new machine may reuse the ID of a deleted one.
 func TestMachineThatComesBack(t *testing.T) {
 	f := newFarm(t, "n1")
 	fails := func() {

@@ -102,7 +102,7 @@ func TestOrderThatBringsNoMachine(t *testing.T) {
 	f.cloud.change(func() { f.cloud.set("n2", externalgrpc.InstanceStatus_instanceRunning, "") })
 	f.join("n2")
 	f.reconcile(25 * minutes)
-	f.want("calls before the second order had its time", f.cloud.called(), "")
+	f.want("calls before the second order times out", f.cloud.called(), "")
 	s := f.reconcile(25*minutes + 10)
 	f.want("calls", f.cloud.called(), "cancel 1")
 	f.want("why", s.Groups[0].Closed, "1 machines did not start within 15m0s")
@@ -134,7 +134,7 @@ func TestMachineThatNeverJoins(t *testing.T) {
 	f.want("note", s.Groups[0].Note, "machine cloud://n3 matches no node. It is kept while members or their Nodes are missing, because it may be one of them")
 
 	f.member("n2").State = NodeAlive
-	f.members = append(f.members, NodeHealth{Name: "n3", State: NodeAlive}) // somebody deleted its Node
+	f.members = append(f.members, NodeHealth{Name: "n3", State: NodeAlive}) // its Node object was deleted
 	f.reconcile(15*minutes + 10)
 	f.want("calls while a member has no Node", f.cloud.called(), "")
 
@@ -159,14 +159,14 @@ func TestNodeWithoutProviderID(t *testing.T) {
 			f.cloud.set(name, externalgrpc.InstanceStatus_instanceRunning, "")
 		})
 	}
-	f.cloud.change(func() { f.cloud.off("n2"); f.cloud.target-- }) // it is the user's own
+	f.cloud.change(func() { f.cloud.off("n2"); f.cloud.target-- }) // n2 is not managed by the provider
 	f.reconcile(0)
 	machine("i-3")
 	f.reconcile(1 * minutes)
 	f.reconcile(16 * minutes)
 	f.want("calls", f.cloud.called(), "delete i-3")
 
-	f.elect("n1") // this leader does not know which was there first
+	f.elect("n1") // the new leader does not know which appeared first
 	machine("i-4")
 	f.reconcile(20 * minutes)
 	s := f.reconcile(35 * minutes)
@@ -196,7 +196,7 @@ func TestProviderFails(t *testing.T) {
 		s := f.reconcile(10 + float64(i))
 		f.want("error", s.Error, "refresh: maintenance")
 		if len(s.Groups) != 1 {
-			t.Errorf("the earlier status is gone: %+v", s)
+			t.Errorf("the earlier status was lost: %+v", s)
 		}
 	}
 	f.want("Events", f.recorded(), "ProviderFailed refresh: maintenance")
@@ -205,7 +205,7 @@ func TestProviderFails(t *testing.T) {
 	f.want("error", f.reconcile(20).Error, "")
 }
 
-// The provider is the one in the Secret, also after it has changed.
+// The scaler uses the provider in the Secret, even after the Secret changes.
 func TestProviderSecret(t *testing.T) {
 	c, client := newCloud(t, "n1"), fake.NewClientset()
 	secret := &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Namespace: metav1.NamespaceSystem, Name: ProviderSecret}, Data: map[string][]byte{"host": []byte(c.address)}}
@@ -241,5 +241,5 @@ func TestProviderSecret(t *testing.T) {
 	if err := client.CoreV1().Secrets(secret.Namespace).Delete(t.Context(), secret.Name, metav1.DeleteOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the status is gone", func() bool { return status() == "" })
+	eventually(t, "the status is cleared", func() bool { return status() == "" })
 }

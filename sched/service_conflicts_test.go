@@ -72,7 +72,7 @@ func TestInterruptedMoveIsFinished(t *testing.T) {
 	client := fake.NewClientset(old, young)
 	updates := 0
 	client.PrependReactor("update", "services", func(clienttesting.Action) (bool, runtime.Object, error) {
-		updates++ // who else follows the Service writes it as soon as it has changed
+		updates++ // another controller writes the Service as soon as it changes
 		return updates == 2 || updates == 3, nil, apierrors.NewConflict(corev1.Resource("services"), "young", nil)
 	})
 	u := conflictResolver{client: client, log: DefaultConfig().Log, nodePorts: DefaultConfig().NodePorts}
@@ -87,15 +87,15 @@ func TestInterruptedMoveIsFinished(t *testing.T) {
 		return all
 	}
 	if u.repair(t.Context(), list()) {
-		t.Error("repaired, though every write met another")
+		t.Error("repair succeeded although every write conflicted")
 	}
 	if !u.repair(t.Context(), list()) {
-		t.Error("not finished")
+		t.Error("the second repair did not finish the move")
 	}
 	got, err := client.CoreV1().Services("ns").Get(t.Context(), "young", metav1.GetOptions{})
 	if err != nil || got.Spec.Type != corev1.ServiceTypeNodePort || got.Spec.ExternalName != "" || got.Spec.Selector["app"] != "young" ||
 		got.Spec.Ports[0].NodePort != 30000 || len(got.Annotations) > 0 {
-		t.Errorf("it is %+v, %v", got, err)
+		t.Errorf("got Service %+v, %v", got, err)
 	}
 }
 
@@ -115,14 +115,14 @@ func TestMovedServiceHasNoAddressForAMoment(t *testing.T) {
 	}
 	got, err := client.CoreV1().Services("ns").Get(t.Context(), "young", metav1.GetOptions{})
 	if err != nil || got.Spec.Type != corev1.ServiceTypeNodePort || got.Spec.ClusterIP != "" || got.Spec.Ports[0].NodePort != 30001 || got.Spec.ExternalName != "" || len(got.Annotations) > 0 {
-		t.Errorf("it is %+v, %v", got, err)
+		t.Errorf("got Service %+v, %v", got, err)
 	}
 	if young.Spec.ClusterIP != "10.0.0.1" || young.Spec.Ports[0].NodePort != 30000 {
 		t.Error("the informer's object was changed")
 	}
 }
 
-// Every step has to pass the API's own rules, whatever the Service uses.
+// Every step must pass API validation, whichever features the Service uses.
 func TestMovesAreValid(t *testing.T) {
 	ranges := utilnet.PortRange{Base: 20000, Size: 2768}
 	balanced := func(change func(*corev1.ServiceSpec)) *corev1.Service {
@@ -165,12 +165,12 @@ func TestMovesAreValid(t *testing.T) {
 				t.Fatal(err)
 			}
 			if left := findConflicts([]*corev1.Service{old, got}, ranges); len(left) > 0 {
-				t.Errorf("still has what the older one has: %+v", got.Spec)
+				t.Errorf("the Service still conflicts with the older one: %+v", got.Spec)
 			}
 			want := young.Spec.DeepCopy()
 			want.ClusterIP, want.ClusterIPs = got.Spec.ClusterIP, got.Spec.ClusterIPs
 			if got.Spec.Type != want.Type || !maps.Equal(got.Spec.Selector, want.Selector) || !slices.Equal(got.Spec.LoadBalancerSourceRanges, want.LoadBalancerSourceRanges) {
-				t.Errorf("it is %+v, was %+v", got.Spec, *want)
+				t.Errorf("got spec %+v, want %+v", got.Spec, *want)
 			}
 			for _, p := range nodePorts(got) {
 				if !ranges.Contains(int(p.port)) {
@@ -178,7 +178,7 @@ func TestMovesAreValid(t *testing.T) {
 				}
 			}
 			if young.Spec.HealthCheckNodePort == 20003 && got.Spec.HealthCheckNodePort != 20003 {
-				t.Errorf("health checks moved to %d for no reason", got.Spec.HealthCheckNodePort)
+				t.Errorf("the health check port moved to %d without a conflict", got.Spec.HealthCheckNodePort)
 			}
 		})
 	}
@@ -186,8 +186,8 @@ func TestMovesAreValid(t *testing.T) {
 
 func sameIP(s *corev1.ServiceSpec) { s.ClusterIP, s.ClusterIPs = "10.0.0.1", []string{"10.0.0.1"} }
 
-// validated checks an update by upstream's rules, and gives an address to a
-// Service that is to have one, as the API does.
+// validated applies upstream's validation to an update. Like the API server, it allocates an
+// address to a Service that needs one.
 func validated(t *testing.T, client *fake.Clientset) clienttesting.ReactionFunc {
 	internal := func(s *corev1.Service) *core.Service {
 		s = s.DeepCopy()

@@ -21,7 +21,7 @@ func TestWatchdog(t *testing.T) {
 		<-time.After(time.Hour)
 		synctest.Wait()
 		if !p.healthy() {
-			t.Fatal("stopped without a long pause")
+			t.Fatal("unhealthy without a long pause")
 		}
 		away += 6 * time.Second
 		if p.healthy() {
@@ -32,7 +32,7 @@ func TestWatchdog(t *testing.T) {
 		}
 		away = 0
 		if p.healthy() {
-			t.Error("healthy again")
+			t.Error("healthy again after a pause, want permanently unhealthy")
 		}
 		cancel()
 	})

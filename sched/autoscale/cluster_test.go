@@ -16,7 +16,8 @@ import (
 	"k8s.io/client-go/kubernetes/fake"
 )
 
-// node makes a Node of "CPUs memory", and words: ready, lost, cordoned, zone=a, taint=gpu.
+// node builds a Node from "CPUs memory" and optional words: ready, lost, cordoned, zone=a,
+// taint=gpu.
 func node(name, text string) *corev1.Node {
 	n := &corev1.Node{ObjectMeta: metav1.ObjectMeta{
 		Name: name, UID: types.UID(name), Labels: map[string]string{corev1.LabelHostname: name}, CreationTimestamp: metav1.NewTime(at(-24 * time.Hour)),
@@ -49,11 +50,11 @@ func node(name, text string) *corev1.Node {
 	return n
 }
 
-// at is a moment of the tests' time.
+// at returns a time relative to the tests' fixed start time.
 func at(after time.Duration) time.Time { return time.Unix(1_800_000_000, 0).Add(after) }
 
-// pod makes a Pod of "CPUs memory" that a ReplicaSet keeps, and that waits for a node; changes
-// are made to it.
+// pod builds a pending Pod, owned by a ReplicaSet, that requests "CPUs memory". It then applies
+// changes.
 func pod(name, text string, changes ...func(*corev1.Pod)) *corev1.Pod {
 	cpu, memory, _ := strings.Cut(text, " ")
 	p := &corev1.Pod{
@@ -74,7 +75,7 @@ func pod(name, text string, changes ...func(*corev1.Pod)) *corev1.Pod {
 	return p
 }
 
-// pods are some that differ in nothing but their names.
+// pods returns count pods that differ only in their names.
 func pods(count int, text string, changes ...func(*corev1.Pod)) []*corev1.Pod {
 	var out []*corev1.Pod
 	for i := range count {
@@ -83,7 +84,7 @@ func pods(count int, text string, changes ...func(*corev1.Pod)) []*corev1.Pod {
 	return out
 }
 
-// on has a pod run on a node.
+// on places a pod on a node.
 func on(node string) func(*corev1.Pod) {
 	return func(p *corev1.Pod) {
 		p.Spec.NodeName, p.Status = node, corev1.PodStatus{Phase: corev1.PodRunning}
@@ -102,7 +103,7 @@ func tolerates(key string) func(*corev1.Pod) {
 
 var ofWeb = &metav1.LabelSelector{MatchLabels: map[string]string{"app": "web"}}
 
-// apart keeps pods of the app on different nodes, zones or the like.
+// apart adds anti-affinity: pods of the app must be in different domains of topology.
 func apart(topology string) func(*corev1.Pod) {
 	return func(p *corev1.Pod) {
 		p.Spec.Affinity = &corev1.Affinity{PodAntiAffinity: &corev1.PodAntiAffinity{
@@ -111,7 +112,7 @@ func apart(topology string) func(*corev1.Pod) {
 	}
 }
 
-// spread has as many pods of the app in each zone or the like, give or take one.
+// spread spreads the pods of the app over the domains of topology, with a maximum skew of one.
 func spread(topology string) func(*corev1.Pod) {
 	return func(p *corev1.Pod) {
 		p.Spec.TopologySpreadConstraints = []corev1.TopologySpreadConstraint{
@@ -120,7 +121,7 @@ func spread(topology string) func(*corev1.Pod) {
 	}
 }
 
-// group has nodes, each with its machine, and room for more like the template.
+// group returns a node group with one machine per node. New machines match template.
 func group(id string, least, most int, template *corev1.Node, nodes ...string) Group {
 	g := Group{ID: id, Min: least, Max: most, Target: len(nodes), Nodes: map[string]bool{}, Template: template, Options: DefaultOptions()}
 	for _, name := range nodes {
@@ -130,7 +131,7 @@ func group(id string, least, most int, template *corev1.Node, nodes ...string) G
 	return g
 }
 
-// newSimulator returns one for a cluster with some volumes or the like.
+// newSimulator returns a Simulator for a cluster that contains objects, such as volumes.
 func newSimulator(t testing.TB, objects ...runtime.Object) *Simulator {
 	t.Helper()
 	client := fake.NewClientset(objects...)

@@ -15,7 +15,8 @@ import (
 
 const zone = corev1.LabelTopologyZone
 
-// daemonSet has a pod of "CPUs memory" on each node, or on those with a label of its name.
+// daemonSet returns a DaemonSet whose pods request "CPUs memory". It runs on every node, or only on
+// nodes that have its name as a label.
 func daemonSet(name, text string, everywhere bool) *appsv1.DaemonSet {
 	set := &appsv1.DaemonSet{ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Name: name, UID: "set"}}
 	set.Spec.Template.Spec = pod(name, text).Spec
@@ -35,8 +36,8 @@ func TestGrow(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		cluster Cluster
-		want    string // group and number, or why a pod gets none
-		pods    int    // that get a place by it
+		want    string // group and machine count, or why a pod gets no machine
+		pods    int    // how many pods the order makes room for
 	}{
 		{"no pod waits", Cluster{Groups: []Group{group("small", 0, 5, small)}}, "", 0},
 		{"one machine is enough", Cluster{Groups: []Group{group("small", 0, 5, small)}, Pods: pods(2, "1 1Gi")}, "small 1", 2},
@@ -125,7 +126,7 @@ func TestGrow(t *testing.T) {
 			Pods:   append(pods(1, "100m 1Gi", spread(corev1.LabelHostname)), pod("a", "100m 1Gi", on("n1")), pod("b", "100m 1Gi", on("n2"))),
 		}, "", 0},
 		{"ordered, while another is being deleted", Cluster{
-			Groups: []Group{with(group("small", 0, 5, small, "n1"), func(g *Group) { g.Instances[0].Deleting = true })}, // a target of one: the new one
+			Groups: []Group{with(group("small", 0, 5, small, "n1"), func(g *Group) { g.Instances[0].Deleting = true })}, // the target of one counts the new machine
 			Nodes:  []*corev1.Node{node("n1", "2 4Gi ready taint="+TaintRemoving)},
 			Pods:   pods(2, "1 1Gi"),
 		}, "", 0},
@@ -151,7 +152,7 @@ func with(g Group, change func(*Group)) Group {
 	return g
 }
 
-// What is not for the scheduler to place now needs no machine.
+// A pod that the scheduler is not currently trying to place needs no machine.
 func TestWaiting(t *testing.T) {
 	for _, tt := range []struct {
 		name string
@@ -187,7 +188,7 @@ func TestOldestPodsFirst(t *testing.T) {
 	}
 }
 
-// A Job that asks for too much, many times, keeps no other pod from getting a machine.
+// Many oversized pods of a Job do not keep other pods from getting a machine.
 func TestManyPodsThatNoMachineHelps(t *testing.T) {
 	c := Cluster{Groups: []Group{group("small", 0, 1, node("", "2 4Gi"))}, Pods: pods(maxWaiting-1, "3 1Gi")}
 	c.Pods = append(c.Pods, pod("younger", "1 1Gi", func(p *corev1.Pod) { p.CreationTimestamp = metav1.NewTime(at(0)) }))
@@ -200,8 +201,8 @@ func TestManyPodsThatNoMachineHelps(t *testing.T) {
 	}
 }
 
-// A pod whose volume is made where the pod is placed gets a machine. One whose volume is on a
-// node gets none: it has to go there.
+// A pod gets a machine if its volume is provisioned wherever the pod is scheduled. A pod whose
+// volume is already on a node gets none, because it must run on that node.
 func TestPodsWithVolumes(t *testing.T) {
 	class := &storagev1.StorageClass{ObjectMeta: metav1.ObjectMeta{Name: "local"}, Provisioner: "moot.local/path", VolumeBindingMode: new(storagev1.VolumeBindingWaitForFirstConsumer)}
 	claim := &corev1.PersistentVolumeClaim{ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Name: "data", UID: "data"}, Spec: corev1.PersistentVolumeClaimSpec{
@@ -221,7 +222,7 @@ func TestPodsWithVolumes(t *testing.T) {
 	}
 }
 
-// localVolume is one on the disk of a node, made for the claim ns/data.
+// localVolume returns a volume on a node's disk, provisioned for the claim ns/data.
 func localVolume(name, node string) *corev1.PersistentVolume {
 	v := &corev1.PersistentVolume{ObjectMeta: metav1.ObjectMeta{Name: name}}
 	v.Spec.Local, v.Spec.ClaimRef = &corev1.LocalVolumeSource{Path: "/data/" + name}, &corev1.ObjectReference{Namespace: "ns", Name: "data", UID: "data"}

@@ -23,17 +23,18 @@ import (
 	"github.com/mootkube/moot/sched/autoscale/externalgrpc"
 )
 
-// cloud is a provider with one group, "small". It does not serve what is optional.
+// cloud is a provider with one group, "small". By default it does not implement the optional
+// methods.
 type cloud struct {
 	externalgrpc.UnimplementedCloudProviderServer
 	group     *externalgrpc.NodeGroup
 	target    int32
 	instances []*externalgrpc.Instance
 	member    string                                    // the name of the only node in the group
-	answers   map[string]func() error                   // by method, instead of the usual answer if there is an error
-	calls     []string                                  // that change something
-	template  *corev1.Node                              // nil: not served
-	options   *externalgrpc.NodeGroupAutoscalingOptions // nil: not served
+	answers   map[string]func() error                   // by method; a non-nil error replaces the usual response
+	calls     []string                                  // mutating calls
+	template  *corev1.Node                              // nil: not implemented
+	options   *externalgrpc.NodeGroupAutoscalingOptions // nil: not implemented
 }
 
 func newCloud() *cloud {
@@ -161,7 +162,7 @@ func TestGroups(t *testing.T) {
 	}
 }
 
-// What is asked for, and how it reaches the provider.
+// TestOrders checks which requests reach the provider.
 func TestOrders(t *testing.T) {
 	c := newCloud()
 	p := serve(t, c, nil)
@@ -250,7 +251,7 @@ func TestNonsense(t *testing.T) {
 	}
 }
 
-// A machine without an ID would be that of every node that does not say which it is.
+// A machine without an ID would match every node that has no provider ID.
 func TestMachinesWithoutIDs(t *testing.T) {
 	c := newCloud()
 	c.instances = []*externalgrpc.Instance{{}}
@@ -281,12 +282,12 @@ func TestTemplates(t *testing.T) {
 		return groups[0].Template
 	}
 	if got := template(node("n1", "4 8Gi")); got != nil {
-		t.Errorf("a node that is not ready is no template: %+v", got)
+		t.Errorf("a node that is not ready was used as the template: %+v", got)
 	}
 	pressed := node("n1", "4 8Gi ready")
 	pressed.Spec.Taints = []corev1.Taint{{Key: corev1.TaintNodeMemoryPressure, Effect: corev1.TaintEffectNoSchedule}, {Key: "gpu", Effect: corev1.TaintEffectNoSchedule}}
 	if got := template(pressed); got == nil || len(got.Spec.Taints) != 1 || got.Spec.Taints[0].Key != "gpu" {
-		t.Errorf("a new node has no pods that use up its memory: %+v", got)
+		t.Errorf("template %+v, want the gpu taint only, without memory pressure", got)
 	}
 	if len(pressed.Spec.Taints) != 2 {
 		t.Error("the informer's Node was changed")
@@ -294,7 +295,7 @@ func TestTemplates(t *testing.T) {
 	c.template = &corev1.Node{}
 	c.template.Status.Capacity = node("", "2 4Gi").Status.Capacity
 	if got := template(pressed); got == nil || got.Status.Allocatable.Cpu().String() != "2" {
-		t.Errorf("the provider knows best: %+v", got)
+		t.Errorf("template %+v, want the provider's template", got)
 	}
 }
 
@@ -316,7 +317,7 @@ func TestEncryption(t *testing.T) {
 	}{
 		{"both sides have one", a.pem, cert, key, ""},
 		{"the provider's is of another authority", other.pem, cert, key, "certificate signed by unknown authority"},
-		{"no certificate for the client", a.pem, "", "", "refresh: "}, // how the server hangs up differs
+		{"no certificate for the client", a.pem, "", "", "refresh: "}, // the error depends on how the server closes the connection
 		{"no encryption", "", "", "", "refresh: "},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -331,7 +332,7 @@ func TestEncryption(t *testing.T) {
 	}
 }
 
-// Nobody answers, or it is no provider that does.
+// Nothing listens at the address, or the server is not a provider.
 func TestWrongAddress(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

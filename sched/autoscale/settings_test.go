@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// authority issues certificates for 127.0.0.1.
+// authority is a CA that issues certificates for 127.0.0.1.
 type authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -111,7 +111,7 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-// says reports whether an error contains a text; without a text, whether there is none.
+// says reports whether err contains text. If text is empty, it reports whether err is nil.
 func says(err error, text string) bool {
 	if text == "" || err == nil {
 		return text == "" && err == nil

@@ -13,7 +13,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// cluster has three nodes of a group, of which n1 leads, and pods.
+// cluster returns a cluster with the given pods and three nodes in one group. n1 is the leader.
 func cluster(pods ...*corev1.Pod) Cluster {
 	return Cluster{
 		Groups: []Group{group("small", 1, 5, node("", "2 4Gi"), "n1", "n2", "n3")},
@@ -56,7 +56,7 @@ func TestIdleNodes(t *testing.T) {
 		name   string
 		pod    *corev1.Pod // on n3
 		change func(*Cluster)
-		want   string // idle nodes; the leader never is
+		want   string // idle nodes; never includes the leader
 	}{
 		{"all are empty", nil, nil, "n2 n3"},
 		{"used a little", pod("p", little, on("n3")), nil, "n2 n3"},
@@ -109,8 +109,8 @@ func TestIdleNodes(t *testing.T) {
 	}
 }
 
-// A node goes once it has been idle for long enough without a break, one at a time, and the
-// longest idle first.
+// A node is removed once it has been continuously idle for long enough. Nodes are removed one at a
+// time, longest idle first.
 func TestIdleTime(t *testing.T) {
 	s := newSimulator(t)
 	var idle Idle
@@ -160,8 +160,7 @@ func BenchmarkShrink(b *testing.B) {
 	}
 }
 
-// Pods of two nodes that fit on the third only one after the other: the second node is looked
-// at again when the first is gone.
+// A pod is stranded if the only other node with room for it is also being removed.
 func TestStrandedPod(t *testing.T) {
 	c := cluster(pod("a", "1500m 1Gi", on("n1")), pod("b", "900m 1Gi", on("n2")), pod("c", "900m 1Gi", on("n3")))
 	s := newSimulator(t)
@@ -170,6 +169,6 @@ func TestStrandedPod(t *testing.T) {
 	}
 	c.Nodes[1] = node("n2", "2 4Gi ready taint="+TaintRemoving)
 	if got := StrandedPod(t.Context(), s, c, c.Nodes[2]); got != "ns/c" {
-		t.Errorf("%q: n2 is going, too", got)
+		t.Errorf("stranded pod %q, want ns/c because n2 is also being removed", got)
 	}
 }

@@ -17,7 +17,7 @@ func asking(ips string) func(*corev1.Service) {
 	return func(s *corev1.Service) { s.Annotations = map[string]string{RequestAnnotation: ips} }
 }
 
-// sharing has the Service's status list the port, as the only one at its addresses.
+// sharing lists port as the only port of each address in the Service's status.
 func sharing(s *corev1.Service, port int32) *corev1.Service {
 	for i := range s.Status.LoadBalancer.Ingress {
 		s.Status.LoadBalancer.Ingress[i].Ports = []corev1.PortStatus{{Port: port, Protocol: corev1.ProtocolTCP}}
@@ -125,7 +125,7 @@ func TestPoolAddresses(t *testing.T) {
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			// One node alone has the pool, and it is dead: Services keep their addresses.
+			// Only one node has the pool, and it is dead. Services keep their addresses.
 			nodes := []*corev1.Node{node("1", "tcp/80"), node("2", "tcp/80"), dead(announcing(node("9", ""), test.pool))}
 			var lines []string
 			for _, a := range Assign(Cluster{
@@ -155,7 +155,7 @@ func TestPoolAddresses(t *testing.T) {
 	}
 }
 
-// A pool may be left of a node that is dead, or that is to announce nothing.
+// A pool may belong to a node that is dead or excluded from announcing addresses.
 func TestNewServicesGetAddressesThatAreAnnounced(t *testing.T) {
 	nodes := []*corev1.Node{
 		dead(announcing(node("1", ""), "192.0.2.50-192.0.2.59")), excluded(announcing(node("2", ""), "192.0.2.60-192.0.2.69")),
@@ -171,7 +171,7 @@ func TestNewServicesGetAddressesThatAreAnnounced(t *testing.T) {
 	}
 }
 
-// What was assigned is what is assigned next time, by any leader.
+// Assignments do not change on the next pass, whichever node is the leader.
 func TestAssignmentsStay(t *testing.T) {
 	nodes := []*corev1.Node{announcing(node("1", "tcp/80"), "192.0.2.50-192.0.2.99,2001:db8::/64")}
 	var services []*corev1.Service
@@ -183,7 +183,7 @@ func TestAssignmentsStay(t *testing.T) {
 		for _, a := range Assign(Cluster{Services: services, Nodes: nodes}) {
 			got := strings.Join(a.Addresses, " ")
 			if before := first[a.Service.Name]; len(a.Addresses) != 2 || before != "" && before != got {
-				t.Errorf("%s had %s and gets %s", a.Service.Name, before, got)
+				t.Errorf("%s changed from %s to %s", a.Service.Name, before, got)
 			}
 			first[a.Service.Name] = got
 			a.Service.Status, a.Service.ManagedFields = corev1.ServiceStatus{}, nil

@@ -14,7 +14,7 @@ import (
 	cloudproviderapi "k8s.io/cloud-provider/api"
 )
 
-// service wants ports over TCP; a younger one has a greater age.
+// service returns a Service with the given TCP ports. A greater age means a later creation time.
 func service(name string, age int, ports ...int32) *corev1.Service {
 	s := &corev1.Service{
 		ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Name: name, UID: types.UID(name), CreationTimestamp: metav1.NewTime(time.Unix(int64(1000+age), 0))},
@@ -31,7 +31,7 @@ func with(s *corev1.Service, change func(*corev1.Service)) *corev1.Service {
 	return s
 }
 
-// got gives the Service a status that a manager wrote.
+// got sets the Service's status as if manager had written it.
 func got(s *corev1.Service, manager string, addresses ...string) *corev1.Service {
 	for _, a := range addresses {
 		s.Status.LoadBalancer.Ingress = append(s.Status.LoadBalancer.Ingress, corev1.LoadBalancerIngress{IP: a})
@@ -42,7 +42,7 @@ func got(s *corev1.Service, manager string, addresses ...string) *corev1.Service
 	return s
 }
 
-// having gives each address in the Service's status these ports.
+// having sets the ports of each address in the Service's status.
 func having(s *corev1.Service, ports ...int32) *corev1.Service {
 	for i := range s.Status.LoadBalancer.Ingress {
 		for _, p := range ports {
@@ -56,7 +56,7 @@ func local(s *corev1.Service) {
 	s.Spec.ExternalTrafficPolicy = corev1.ServiceExternalTrafficPolicyLocal
 }
 
-// node has the addresses 192.0.2.N and 2001:db8::N, and is ready.
+// node returns a ready node with the addresses 192.0.2.N and 2001:db8::N.
 func node(n string, ports string) *corev1.Node {
 	return &corev1.Node{
 		ObjectMeta: metav1.ObjectMeta{Name: "n" + n, Annotations: map[string]string{Annotation: ports}},
@@ -76,7 +76,7 @@ func dead(n *corev1.Node) *corev1.Node {
 	return n
 }
 
-// clouded gives a node an external address, which is the daemon's, in place of its own.
+// clouded replaces a node's addresses with an external address, which is also the daemon's address.
 func clouded(n *corev1.Node) *corev1.Node {
 	n.Annotations[cloudproviderapi.AnnotationAlphaProvidedIPAddr] = "203.0.113.1"
 	n.Status.Addresses = []corev1.NodeAddress{{Type: corev1.NodeExternalIP, Address: "203.0.113.1"}}
@@ -100,7 +100,7 @@ func TestAssign(t *testing.T) {
 	tests := map[string]struct {
 		services  []*corev1.Service
 		nodes     []*corev1.Node
-		endpoints string // names of nodes that have one
+		endpoints string // names of the nodes that have an endpoint
 		want      string // a line for each Service
 	}{
 		"all nodes":                        {[]*corev1.Service{service("a", 1, 80)}, three, "", "a 192.0.2.1 192.0.2.2 192.0.2.10"},
@@ -213,7 +213,7 @@ func TestAssign(t *testing.T) {
 	}
 }
 
-// Routes to the node's pods go by its addresses.
+// Routes to a node's pods use the node's addresses.
 func TestNodeAddressesDespiteAWrongAnnotation(t *testing.T) {
 	n := node("1", "")
 	n.Annotations[cloudproviderapi.AnnotationAlphaProvidedIPAddr] = "none"
@@ -229,22 +229,22 @@ func TestDone(t *testing.T) {
 		return Assign(Cluster{Services: []*corev1.Service{s}, Nodes: []*corev1.Node{node("1", "tcp/80,tcp/443")}})[0]
 	}
 	if assigned().Done() {
-		t.Error("a pending Service has what it gets")
+		t.Error("a pending Service is reported as done")
 	}
 	got(s, Manager)
 	s.Status.LoadBalancer.Ingress = assigned().Ingress()
-	vip := corev1.LoadBalancerIPModeVIP // as the API server has it
+	vip := corev1.LoadBalancerIPModeVIP // the API server's default
 	s.Status.LoadBalancer.Ingress[0].IPMode = &vip
 	if a := assigned(); !a.Done() {
-		t.Errorf("the status %+v is not %+v", s.Status, a.Ingress())
+		t.Errorf("status %+v does not match %+v", s.Status, a.Ingress())
 	}
 	s.Spec.Ports = append(s.Spec.Ports, corev1.ServicePort{Port: 22})
 	if a := assigned(); a.Done() || len(a.Addresses) != 1 {
-		t.Errorf("with one port more: %+v", a)
+		t.Errorf("after adding a port: %+v", a)
 	}
 	s.Status.LoadBalancer.Ingress = assigned().Ingress()
 	if a := assigned(); !a.Done() || a.Reason == "" {
-		t.Errorf("written again and again: %+v", a)
+		t.Errorf("the status would be rewritten on every pass, or has no reason: %+v", a)
 	}
 }
 
@@ -259,7 +259,7 @@ func TestPorts(t *testing.T) {
 		}
 	}
 	if FormatPorts(nil) != "" || HasPort("", Port{corev1.ProtocolTCP, 80}) {
-		t.Error("no ports are some")
+		t.Error("an empty port list is not treated as empty")
 	}
 }
 
@@ -267,7 +267,7 @@ func TestTrimKeepsWhoWroteTheStatus(t *testing.T) {
 	for manager, want := range map[string]bool{Manager: true, "metallb": false} {
 		s := got(service("a", 1, 80), manager, "192.0.2.1")
 		if _, err := Trim(s); err != nil || Serves(s) != want {
-			t.Errorf("status by %s: served %t, %v", manager, Serves(s), err)
+			t.Errorf("status written by %s: served %t, %v", manager, Serves(s), err)
 		}
 	}
 }

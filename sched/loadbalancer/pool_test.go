@@ -36,7 +36,7 @@ func TestPoolIsReadAsItIsWritten(t *testing.T) {
 			t.Errorf("%q is %q, want %q", text, p.String(), want)
 		}
 		if again := pool(t, p.String()); again.String() != want {
-			t.Errorf("%q is read as %q", want, again.String())
+			t.Errorf("%q is parsed as %q", want, again.String())
 		}
 	}
 }
@@ -83,13 +83,13 @@ func FuzzPool(f *testing.F) {
 		for _, family := range []corev1.IPFamily{corev1.IPv4Protocol, corev1.IPv6Protocol} {
 			a := p.pick("1", family, func(netip.Addr) bool { return false })
 			if a.IsValid() && (!p.Contains(a) || familyOf(a) != family) {
-				t.Errorf("%s is none of %q", a, text)
+				t.Errorf("%s has the wrong family or is not in pool %q", a, text)
 			}
 		}
 	})
 }
 
-// Each address is found once, but for those that may mean a network or all its machines.
+// Each address is picked once, except possible network and broadcast addresses.
 func TestPickFindsEveryFreeAddress(t *testing.T) {
 	p := pool(t, "192.0.2.254-192.0.3.2,198.51.100.7,2001:db8::/126")
 	used := map[netip.Addr]bool{}
@@ -116,13 +116,13 @@ func TestPickFindsEveryFreeAddress(t *testing.T) {
 	}
 }
 
-// Leaders on both sides of a partition choose for different Services.
+// Leaders on both sides of a partition pick addresses for different Services.
 func TestPickRarelyChoosesTheSame(t *testing.T) {
 	p, got := pool(t, "192.0.2.1-192.0.2.250"), map[netip.Addr]int{}
 	for i := range 20 {
 		got[p.pick(types.UID(fmt.Sprintf("0b5f2c1e-%04d", i)), corev1.IPv4Protocol, func(netip.Addr) bool { return false })]++
 	}
 	if len(got) < 15 {
-		t.Errorf("20 Services got %d addresses of 250", len(got))
+		t.Errorf("20 Services got %d distinct addresses from a pool of 250", len(got))
 	}
 }

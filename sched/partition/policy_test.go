@@ -10,7 +10,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// ownedBy takes an owner as "API-VERSION KIND"; its name is its kind.
+// ownedBy returns metadata with an owner given as "API-VERSION KIND". The owner is named after its
+// kind.
 func ownedBy(owner string, annotations ...string) metav1.ObjectMeta {
 	meta := metav1.ObjectMeta{Namespace: "ns"}
 	if version, kind, ok := strings.Cut(owner, " "); ok {
