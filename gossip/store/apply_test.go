@@ -179,16 +179,17 @@ func TestReplacedObject(t *testing.T) {
 	a, b := pair(t, nil)
 	put(t, a.s, "/registry/x", object("older"))
 	put(t, b.s, "/registry/x", object("younger"))
-	from := b.s.Revision()
-	b.pull(a)
-	for name, start := range map[string]int64{"queued": 0, "from history": from + 1} {
-		if start == 0 {
-			continue
-		}
-		w, err := b.s.Watch(t.Context(), WatchRequest{Key: []byte("/registry/"), End: []byte("/registry0"), StartRevision: start})
+	from := b.s.Revision() + 1
+	watch := func() *Watcher {
+		w, err := b.s.Watch(t.Context(), WatchRequest{Key: []byte("/registry/"), End: []byte("/registry0"), StartRevision: from})
 		if err != nil {
 			t.Fatal(err)
 		}
+		return w
+	}
+	live := watch()
+	b.pull(a)
+	for name, w := range map[string]*Watcher{"live": live, "from history": watch()} {
 		var got []string
 		for len(got) < 2 {
 			for _, e := range (<-w.Events()).Events {

@@ -110,7 +110,7 @@ func TestRevisionsAfterACrash(t *testing.T) {
 }
 
 // TestNoRevisionTwice: clocks jump, machines reboot, and stores stop or crash. No revision is
-// issued twice, and revisions follow the clock unless it is changed.
+// issued twice.
 func TestNoRevisionTwice(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
