@@ -10,6 +10,7 @@ const (
 	NodeAlive      NodeState = "alive"
 	NodeSuspect    NodeState = "suspect"    // not answering; may be back at once
 	NodeRestarting NodeState = "restarting" // announced a restart; no pods move before NodeHealth.Until
+	NodeStalled    NodeState = "stalled"    // its machine answers, but its daemon does not
 	NodeDead       NodeState = "dead"       // declared dead, or not seen since this node started
 	NodeLeft       NodeState = "left"       // left the cluster or was removed
 )
@@ -20,7 +21,7 @@ type NodeHealth struct {
 	State NodeState
 	Since time.Time // when State began, by this node's clock
 	Until time.Time // the end of an announced restart; zero otherwise
-	// Silent is when a suspect or dead member stopped answering. Zero means Since.
+	// Silent is when a suspect, stalled or dead member stopped answering. Zero means Since.
 	Silent time.Time
 
 	// StartTime identifies one run of the member's daemon. It is only compared for equality.

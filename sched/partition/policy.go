@@ -87,6 +87,9 @@ func OfMeta(pod metav1.Object, hasClaims bool) Policy {
 	if chosen := Chosen(pod); chosen != "" {
 		return chosen
 	}
+	if len(ExclusiveClaims(pod)) > 0 {
+		return Once
+	}
 	owner := Owner(pod)
 	if owner == nil {
 		return Everywhere
