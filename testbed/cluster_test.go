@@ -92,6 +92,7 @@ func TestLifeAndNothingLeft(t *testing.T) {
 	t.Run("cut", func(t *testing.T) { testCut(t, c) })
 	t.Run("lose", func(t *testing.T) { testLose(t, c) })
 	t.Run("kill", func(t *testing.T) { testKill(t, c) })
+	t.Run("stall", func(t *testing.T) { testStall(t, c) })
 	t.Run("pause", func(t *testing.T) { testPause(t, c) })
 	t.Run("install", func(t *testing.T) { testInstall(t, c) })
 	t.Run("crash", func(t *testing.T) { testCrash(t, c) })
@@ -313,6 +314,24 @@ func testKill(t *testing.T, c *Cluster) {
 	}
 	if got := mustOn(t, c, "n1", "wc -l </var/lib/moot/starts"); got != "2" {
 		t.Errorf("the daemon has started %s times", got)
+	}
+}
+
+func testStall(t *testing.T, c *Cluster) {
+	if err := c.StallDaemon(t.Context(), "n2"); err != nil {
+		t.Fatal(err)
+	}
+	if reaches(t, c, "n1", "n2") {
+		t.Error("a stalled daemon answers")
+	}
+	if got := mustOn(t, c, "n2", "cut -d' ' -f3 /proc/$(cat /run/pod.pid)/stat"); got != "S" {
+		t.Errorf("the pod of a stalled daemon has the state %s", got)
+	}
+	if err := c.ContinueDaemon(t.Context(), "n2"); err != nil {
+		t.Fatal(err)
+	}
+	if !reaches(t, c, "n1", "n2") {
+		t.Error("a continued daemon does not answer")
 	}
 }
 

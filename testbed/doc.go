@@ -18,6 +18,7 @@
 // The faults are:
 //
 //   - Kill kills only the daemon, and Stop asks it to shut down.
+//   - StallDaemon stops only the daemon, until ContinueDaemon.
 //   - Crash kills every process of a node and removes its link.
 //   - Pause freezes a node.
 //   - Cut partitions two sets of nodes. CutOneWay drops the frames in one direction only.

@@ -10,16 +10,28 @@ import (
 
 // Kill sends SIGKILL to the nodes' daemons and waits until they have exited. Pods keep running.
 func (c *Cluster) Kill(_ context.Context, nodes ...string) error {
-	return c.endDaemons("kill", opKill, nodes)
+	return c.signalDaemons("kill", opKill, nodes)
 }
 
 // Stop sends SIGTERM to the nodes' daemons, like a service manager, and waits until they have
 // exited. Pods keep running.
 func (c *Cluster) Stop(_ context.Context, nodes ...string) error {
-	return c.endDaemons("stop", opStop, nodes)
+	return c.signalDaemons("stop", opStop, nodes)
 }
 
-func (c *Cluster) endDaemons(name, op string, nodes []string) error {
+// StallDaemon sends SIGSTOP to the nodes' daemons, which then stand still as if they waited for a
+// disk. If a daemon consists of several processes, all of them stop. Pods and the fence keep
+// running.
+func (c *Cluster) StallDaemon(_ context.Context, nodes ...string) error {
+	return c.signalDaemons("stall", opStall, nodes)
+}
+
+// ContinueDaemon undoes StallDaemon.
+func (c *Cluster) ContinueDaemon(_ context.Context, nodes ...string) error {
+	return c.signalDaemons("continue", opContinue, nodes)
+}
+
+func (c *Cluster) signalDaemons(name, op string, nodes []string) error {
 	return c.withNodes(nodes, func(_ *state, ns []*nodeState) error {
 		var g errgroup.Group
 		for _, n := range ns {

@@ -54,10 +54,12 @@ type request struct {
 }
 
 const (
-	opStatus = "status"
-	opStart  = "start"
-	opKill   = "kill"
-	opStop   = "stop"
+	opStatus   = "status"
+	opStart    = "start"
+	opKill     = "kill"
+	opStop     = "stop"
+	opStall    = "stall"
+	opContinue = "continue"
 )
 
 // daemonStatus is the daemon's state as init sees it. It is the response to every request.
@@ -252,6 +254,10 @@ func (s *supervisor) handle(r request, logFile *os.File) error {
 		return s.end(unix.SIGKILL, 30*time.Second)
 	case opStop:
 		return s.end(unix.SIGTERM, 50*time.Second)
+	case opStall:
+		return s.signalGroup(unix.SIGSTOP)
+	case opContinue:
+		return s.signalGroup(unix.SIGCONT)
 	}
 	return fmt.Errorf("unknown command %q", r.Op)
 }
@@ -313,6 +319,17 @@ func (s *supervisor) end(sig unix.Signal, patience time.Duration) error {
 	case <-time.After(patience):
 		return fmt.Errorf("stop the daemon: still running %s after %s", patience, unix.SignalName(sig))
 	}
+}
+
+// signalGroup sends a signal to the daemon's process group. Processes that outlive the daemon, such
+// as shims, containers and the fence, have other groups.
+func (s *supervisor) signalGroup(sig unix.Signal) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.daemon.PID == 0 {
+		return errors.New("the daemon is not running")
+	}
+	return unix.Kill(-s.daemon.PID, sig)
 }
 
 // ask sends one request to a node's init and returns the response. The log file, if given, receives

@@ -42,6 +42,16 @@ func newStop(o *options) *cobra.Command {
 		(*testbed.Cluster).Stop)
 }
 
+func newStall(o *options) *cobra.Command {
+	return onNodes(o, "stall", "Make the daemons of nodes stand still",
+		"Send SIGSTOP to the daemons of nodes. Pods and the fence keep running. Undo it with\ncontinue.",
+		(*testbed.Cluster).StallDaemon)
+}
+
+func newContinue(o *options) *cobra.Command {
+	return onNodes(o, "continue", "Continue stalled daemons", "", (*testbed.Cluster).ContinueDaemon)
+}
+
 func newCrash(o *options) *cobra.Command {
 	return onNodes(o, "crash", "Simulate a power loss on nodes",
 		`Kill every process of the nodes at once, and remove their links and /run. The

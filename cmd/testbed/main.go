@@ -66,6 +66,7 @@ without an uplink. All files are in one directory; down removes everything.`,
 	root.AddCommand(
 		newUp(o), newDown(o), newStatus(o), newExec(o), newOutside(o), newLogs(o), newDemo(o),
 		newKill(o), newStop(o), newCrash(o), newStart(o), newPause(o), newResume(o),
+		newStall(o), newContinue(o),
 		newCut(o), newLose(o), newHeal(o), newUnplug(o), newPlug(o),
 		newImage(o), newRegistry(o),
 		newPlayCommand(o, "run", "Run fault scenarios on a cluster and measure its recovery"),
