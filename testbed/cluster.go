@@ -44,9 +44,11 @@ type Config struct {
 	// CheckOneCluster reports whether the nodes form one cluster, once all have joined. Nil skips the
 	// check.
 	CheckOneCluster func(ctx context.Context, c *Cluster, nodes []string) (bool, error)
-	// Disk is the size in bytes of each node's separate data disk, which Fill and SlowDown need.
+	// Disk is the size in bytes of each node's separate data disk, which the disk faults need.
 	// With zero, the data is in a directory on the host.
 	Disk int64
+	// Limits are the memory and the processor time of each node.
+	Limits Limits
 	// ReadyTimeout bounds the wait for one node.
 	ReadyTimeout time.Duration
 	// Subnet of the bridge, a /24.
@@ -92,7 +94,7 @@ func (c Config) Validate() error {
 	case c.ReadyTimeout <= 0:
 		return errors.New("testbed: no timeout for becoming ready")
 	}
-	return nil
+	return c.Limits.valid()
 }
 
 // Cluster is a handle for the cluster in a directory. The cluster need not exist. Several processes
@@ -220,7 +222,7 @@ func (c *Cluster) newState() (*state, error) {
 	}
 	return &state{
 		Version: stateVersion, ID: hex.EncodeToString(id), BootID: boot,
-		Bin: c.cfg.Bin, Daemon: c.cfg.Daemon, Subnet: c.cfg.Subnet, Standalone: c.cfg.Standalone,
+		Bin: c.cfg.Bin, Daemon: c.cfg.Daemon, Subnet: c.cfg.Subnet, Standalone: c.cfg.Standalone, Limits: c.cfg.Limits,
 	}, nil
 }
 

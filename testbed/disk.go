@@ -29,9 +29,10 @@ const (
 // device. It is mounted only in the node's mount namespace, and mount sets the loop device to
 // detach on the last unmount. So both disappear with the node's processes, however they end.
 type diskState struct {
-	Bytes  int64 `json:"bytes"`
-	Full   bool  `json:"full,omitempty"`
-	Writes int   `json:"writes,omitempty"` // limit per second; 0: no limit
+	Bytes   int64 `json:"bytes"`
+	Full    bool  `json:"full,omitempty"`
+	Writes  int   `json:"writes,omitempty"` // limit per second; 0: no limit
+	Stalled bool  `json:"stalled,omitempty"`
 }
 
 func (c *Cluster) diskFile(node string) string { return c.path("nodes", node, "disk.ext4") }
@@ -104,7 +105,58 @@ func (c *Cluster) SlowDown(_ context.Context, writes int, nodes ...string) error
 	return c.changeDisks(nodes, func(d *diskState) { d.Writes = writes })
 }
 
-// Repair undoes Fill and SlowDown on all nodes.
+// StallDisk blocks every write to the nodes' disks, by daemons and by pods, until Repair or until
+// the node is switched off. It needs [Config.Disk].
+func (c *Cluster) StallDisk(_ context.Context, nodes ...string) error {
+	return c.changeDisks(nodes, func(d *diskState) { d.Stalled = true })
+}
+
+// Requests of ioctl(2) from linux/fs.h, which package unix lacks.
+const (
+	freezeFileSystem = 0xc0045877 // FIFREEZE
+	thawFileSystem   = 0xc0045878 // FITHAW
+)
+
+// controlDisk freezes or thaws the file system on the separate disk of a node that is on. A request
+// that changes nothing is not an error.
+func controlDisk(n *nodeState, request uint) error {
+	dir, err := os.Open(n.data())
+	if err != nil {
+		return err
+	}
+	defer func() { _ = dir.Close() }()
+	// Never freeze a file system of the host.
+	var data, parent unix.Stat_t
+	if err := errors.Join(unix.Fstat(int(dir.Fd()), &data), unix.Stat(filepath.Dir(n.data()), &parent)); err != nil {
+		return err
+	}
+	if data.Dev == parent.Dev {
+		return errors.New("the disk is not mounted")
+	}
+	err = unix.IoctlSetInt(int(dir.Fd()), request, 0)
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EBUSY) {
+		return nil
+	}
+	return err
+}
+
+// endDiskStall undoes StallDisk before a node is switched off. A process that waits for a frozen
+// file system cannot be killed.
+func endDiskStall(n *nodeState) error {
+	if n.Disk == nil || !n.Disk.Stalled {
+		return nil
+	}
+	n.Disk.Stalled = false
+	if !n.Init.alive() {
+		return nil
+	}
+	return controlDisk(n, thawFileSystem)
+}
+
+// data returns the host path of the data directory of a node that is on.
+func (n *nodeState) data() string { return fmt.Sprintf("/proc/%d/root%s", n.Init.PID, dataDir) }
+
+// Repair undoes Fill, SlowDown and StallDisk on all nodes.
 func (c *Cluster) Repair(_ context.Context) error {
 	s, err := c.load()
 	if err != nil {
@@ -116,7 +168,7 @@ func (c *Cluster) Repair(_ context.Context) error {
 			nodes = append(nodes, n.Name)
 		}
 	}
-	return c.changeDisks(nodes, func(d *diskState) { d.Full, d.Writes = false, 0 })
+	return c.changeDisks(nodes, func(d *diskState) { *d = diskState{Bytes: d.Bytes} })
 }
 
 func (c *Cluster) changeDisks(nodes []string, change func(*diskState)) error {
@@ -140,9 +192,13 @@ func (c *Cluster) changeDisks(nodes []string, change func(*diskState)) error {
 	})
 }
 
-// applyDisk applies the recorded Fill and SlowDown settings to a node that is on.
+// applyDisk applies the recorded faults to a node that is on.
 func applyDisk(s *state, n *nodeState) error {
-	data := fmt.Sprintf("/proc/%d/root%s", n.Init.PID, dataDir)
+	// Thaw first, because fill writes.
+	if err := controlDisk(n, thawFileSystem); err != nil {
+		return fmt.Errorf("thaw the disk of %s: %w", n.Name, err)
+	}
+	data := n.data()
 	if err := fill(filepath.Join(data, "filler"), n.Disk.Full); err != nil {
 		return fmt.Errorf("fill the disk of %s: %w", n.Name, err)
 	}
@@ -152,6 +208,11 @@ func applyDisk(s *state, n *nodeState) error {
 	}
 	if err := limitWrites(s.ID, n.Name, st.Dev, n.Disk.Writes); err != nil {
 		return fmt.Errorf("slow down the disk of %s: %w", n.Name, err)
+	}
+	if n.Disk.Stalled {
+		if err := controlDisk(n, freezeFileSystem); err != nil {
+			return fmt.Errorf("stall the disk of %s: %w", n.Name, err)
+		}
 	}
 	return nil
 }

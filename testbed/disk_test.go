@@ -55,6 +55,18 @@ func TestDisk(t *testing.T) {
 	full(true)
 	must(c.Repair(t.Context()))
 	full(false)
+	// The write waits in the background, and reports on another disk when it is done.
+	const write, written = "(echo >/var/lib/moot/more; touch /run/written) >/dev/null 2>&1 &", "test -e /run/written"
+	must(c.StallDisk(t.Context(), "n1"))
+	if _, code := on(t, c, "n1", write+" sleep 0.3; "+written); code == 0 {
+		t.Error("a stalled disk accepted a write")
+	}
+	must(c.Repair(t.Context()))
+	mustOn(t, c, "n1", "timeout 60 sh -c 'until "+written+"; do sleep 0.05; done'")
+	must(c.StallDisk(t.Context(), "n1"))
+	mustOn(t, c, "n1", write)
+	again()
+	full(false)
 	must(c.SlowDown(t.Context(), 10, "n1"))
 	for range 2 {
 		if took := ten(); took < enough {

@@ -23,7 +23,7 @@
 //   - Pause freezes a node.
 //   - Cut partitions two sets of nodes. CutOneWay drops the frames in one direction only.
 //   - Lose drops some of a node's frames, Delay delays them, and Unplug disconnects the node.
-//   - Fill and SlowDown affect nodes that have a separate disk, see [Config.Disk].
+//   - Fill, SlowDown and StallDisk affect nodes that have a separate disk, see [Config.Disk].
 //
 // After Crash, the node's disk includes the page cache: writes that were never fsynced are still
 // there, although a real power loss may lose them. The store's own tests cover that case.

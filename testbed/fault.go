@@ -75,6 +75,9 @@ func (c *Cluster) powerOff(ctx context.Context, s *state, n *nodeState) error {
 	if err := c.unplug(n.Name); err != nil {
 		return fmt.Errorf("crash %s: %w", n.Name, err)
 	}
+	if err := endDiskStall(n); err != nil {
+		return fmt.Errorf("crash %s: %w", n.Name, err)
+	}
 	// Killing process 1 kills its whole pid namespace. On v1, a frozen process dies only when
 	// thawed.
 	thaw := func() error {

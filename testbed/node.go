@@ -38,6 +38,9 @@ func (c *Cluster) boot(ctx context.Context, s *state, n *nodeState) error {
 	if err := createCgroups(s.ID, n.Name); err != nil {
 		return fmt.Errorf("boot %s: %w", n.Name, err)
 	}
+	if err := s.Limits.apply(s.ID, n.Name); err != nil {
+		return fmt.Errorf("boot %s: %w", n.Name, err)
+	}
 	in, out, err := c.spawnInit(s, n, dir)
 	if err != nil {
 		return fmt.Errorf("boot %s: %w", n.Name, err)
@@ -68,7 +71,7 @@ func (c *Cluster) boot(ctx context.Context, s *state, n *nodeState) error {
 	}
 	if err := json.NewEncoder(in).Encode(bootConfig{
 		Name: n.Name, Dir: dir, Disk: disk, Bin: s.Bin, Shared: c.Shared(), MachineID: machineID(s.ID, n.Name),
-		Files: c.etcFiles(s), Cgroups: hs,
+		Files: c.etcFiles(s), Cgroups: hs, Memory: s.Limits.Memory,
 	}); err != nil {
 		return fmt.Errorf("boot %s: %w", n.Name, err)
 	}

@@ -32,6 +32,20 @@ func (c *Cluster) CutOneWay(ctx context.Context, from, to []string) error {
 	return c.cut(ctx, from, to, true)
 }
 
+// Isolate cuts each of the nodes off from all other nodes, at the same moment.
+func (c *Cluster) Isolate(ctx context.Context, nodes ...string) error {
+	return c.withNodes(nodes, func(s *state, ns []*nodeState) error {
+		for _, n := range ns {
+			for _, other := range s.Nodes {
+				if other != n {
+					s.addPartition(n.Name, other.Name, false)
+				}
+			}
+		}
+		return c.commitPartitions(ctx, s)
+	})
+}
+
 func (c *Cluster) cut(ctx context.Context, a, b []string, oneWay bool) error {
 	return c.locked(func(s *state) error {
 		if len(a) == 0 || len(b) == 0 {
@@ -50,14 +64,19 @@ func (c *Cluster) cut(ctx context.Context, a, b []string, oneWay bool) error {
 				s.addPartition(x, y, oneWay)
 			}
 		}
-		if err := c.save(s); err != nil {
-			return err
-		}
-		if err := c.applyPartitions(s); err != nil {
-			return err
-		}
-		return c.verify(ctx, s, s.Cuts, false)
+		return c.commitPartitions(ctx, s)
 	})
+}
+
+// commitPartitions saves, applies and verifies the partitions in s.
+func (c *Cluster) commitPartitions(ctx context.Context, s *state) error {
+	if err := c.save(s); err != nil {
+		return err
+	}
+	if err := c.applyPartitions(s); err != nil {
+		return err
+	}
+	return c.verify(ctx, s, s.Cuts, false)
 }
 
 // Lose drops a random percentage of the frames to and from the nodes. Zero ends the loss.

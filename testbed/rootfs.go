@@ -23,6 +23,7 @@ type bootConfig struct {
 	MachineID string            `json:"machineID"`
 	Files     map[string]string `json:"files"` // under /etc: hosts, resolv.conf, …
 	Cgroups   []hierarchy       `json:"cgroups"`
+	Memory    int64             `json:"memory,omitempty"` // see [Limits]
 }
 
 // Paths inside a node.
@@ -63,6 +64,7 @@ func mountRoot(b bootConfig) error {
 		func() error { return mountRun(disk, b) },
 		func() error { return pivot(disk) },
 		func() error { return writeIdentity(b) },
+		func() error { return showMemory(b) },
 	}
 	for _, step := range steps {
 		if err := step(); err != nil {

@@ -28,8 +28,9 @@ type state struct {
 	Daemon     []string          `json:"daemon"` // argv prefix of the daemon
 	Subnet     netip.Prefix      `json:"subnet"`
 	Standalone bool              `json:"standalone,omitempty"` // the daemons do not know each other
-	Sysctls    map[string]string `json:"sysctls"`              // as they were before up
-	Cgroups    []string          `json:"cgroups,omitempty"`    // controllers that the root did not delegate before up
+	Limits     Limits            `json:"limits,omitzero"`
+	Sysctls    map[string]string `json:"sysctls"`           // as they were before up
+	Cgroups    []string          `json:"cgroups,omitempty"` // controllers that the root did not delegate before up
 	Nodes      []*nodeState      `json:"nodes"`
 	Registries []*registryState  `json:"registries,omitempty"`
 	Machines   []*machineState   `json:"machines,omitempty"`

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"os"
 	"os/signal"
 	"slices"
@@ -28,6 +29,8 @@ func newUp(o *options) *cobra.Command {
 		args       []string
 		standalone bool
 		timeout    time.Duration
+		memoryMiB  int64
+		cpus       float64
 	)
 	cmd := &cobra.Command{
 		Use:   "up",
@@ -43,6 +46,7 @@ cluster, and the others join in parallel with a token from the first.`,
 				return err
 			}
 			cfg.DaemonArgs, cfg.Standalone, cfg.ReadyTimeout = args, standalone, timeout
+			cfg.Limits = testbed.Limits{Memory: memoryMiB << 20, MilliCPU: int(math.Ceil(cpus * 1000))}
 			if daemon != "" {
 				cfg.Daemon, cfg.CheckNode = strings.Fields(daemon), nil
 			}
@@ -55,6 +59,8 @@ cluster, and the others join in parallel with a token from the first.`,
 	}
 	f := cmd.Flags()
 	f.IntVar(&nodes, "nodes", 1, "number of nodes")
+	f.Int64Var(&memoryMiB, "memory", 0, "memory of each node in MiB (default: no limit)")
+	f.Float64Var(&cpus, "cpus", 0, "processor time of each node in cores, such as 0.5 (default: no limit)")
 	f.StringArrayVar(&args, "moot-arg", nil, "flag for moot up on every node (repeatable)")
 	f.StringVar(&daemon, "daemon", "", `command to run instead of "moot up"; its readiness notification is trusted`)
 	f.BoolVar(&standalone, "standalone", false, "do not join the nodes into one cluster")

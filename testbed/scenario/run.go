@@ -32,6 +32,8 @@ type Options struct {
 	Nodes int
 	// Disk is the size of each node's separate disk, in bytes; see [testbed.Config].
 	Disk int64
+	// Limits are the memory and the processor time of each node.
+	Limits testbed.Limits
 	// Out receives the measurements, one per line.
 	Out io.Writer
 	// Progress receives the testbed's progress lines. Nil discards them.
@@ -80,7 +82,7 @@ func Run(ctx context.Context, o Options, do func(context.Context, *Bed) error) (
 	}
 	defer release()
 	cfg := testbed.DefaultConfig(filepath.Join(dir, "bed"), o.Bin)
-	cfg.Version, cfg.Disk, cfg.DaemonArgs = o.Older, o.Disk, o.Daemon
+	cfg.Version, cfg.Disk, cfg.Limits, cfg.DaemonArgs = o.Older, o.Disk, o.Limits, o.Daemon
 	cfg.Init = filepath.Join(o.Bin, "testbed") // this program may be much larger
 	cfg.Progress = o.Progress
 	if o.OtherSystem != nil {
