@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"k8s.io/apimachinery/pkg/util/validation"
@@ -54,6 +55,8 @@ type Config struct {
 	CloudProvider kubelet.CloudProvider
 
 	RunOnce RunOnceConfig
+	// RebalanceAfter is how long a node must be back before pods move back to it. Zero means never.
+	RebalanceAfter time.Duration
 
 	Port int // TCP and UDP port of all traffic between members
 
@@ -109,6 +112,7 @@ func DefaultConfig() Config {
 		NetworkPolicy:  true,
 		CloudProvider:  kubelet.NoCloud,
 		RunOnce:        RunOnceConfig{Lease: defaultRunLease, FenceReset: fence.ResetOff},
+		RebalanceAfter: 2 * time.Minute,
 		Port:           7443,
 		APIPort:        6443,
 		CgroupDriver:   "auto",
@@ -191,6 +195,9 @@ func (c *Config) Validate() error {
 	errs = append(errs, c.validateRuntime(), c.RunOnce.validate())
 	if problems := validation.IsDNS1123Subdomain(c.ClusterDomain); len(problems) > 0 {
 		add("--cluster-domain %q: %s", c.ClusterDomain, problems[0])
+	}
+	if c.RebalanceAfter < 0 {
+		add("--rebalance-after %s: must not be negative", c.RebalanceAfter)
 	}
 	if c.APIPort < 1 || c.APIPort > 65535 || c.APIPort == kubeletPort {
 		add("--api-port %d: must be between 1 and 65535 and not the kubelet's port, %d", c.APIPort, kubeletPort)

@@ -139,7 +139,7 @@ func (n *Node) termConfig(keys *pki.Bundle, exits *sched.Exits, agent *gossip.Ag
 	cfg.SignerCert = keys.Signer
 	cfg.ClusterCIDRs, cfg.ServiceCIDRs = n.cfg.ClusterCIDR.All(), n.cfg.ServiceCIDR.All()
 	cfg.ControllerArgs, cfg.SchedulerArgs = n.cfg.ControllerArgs, n.cfg.SchedulerArgs
-	cfg.Node = n.cfg.NodeName
+	cfg.Node, cfg.RebalanceAfter = n.cfg.NodeName, n.cfg.RebalanceAfter
 	cfg.APIServers = func() []netip.AddrPort { return apiServers(agent.Members()) }
 	cfg.Nodes = func() []sched.NodeHealth { return healthOf(agent.Members()) }
 	cfg.Report = func(r sched.Report) { n.board.update(func(s *Status) { s.Leading = &r }) }

@@ -69,6 +69,10 @@ type Config struct {
 	// It is also how long a member that is back may take to become healthy.
 	StartupGrace time.Duration
 
+	// RebalanceAfter is how long a node must be back and steady before the pods that replaced its
+	// own may move again. Zero leaves them where they are.
+	RebalanceAfter time.Duration
+
 	// MaxPause is how long this process may be paused (stopped or starved of CPU) before the term
 	// ends, because another node may have taken over.
 	MaxPause time.Duration

@@ -90,6 +90,7 @@ func (t *term) runNodeController(ctx context.Context, client kubernetes.Interfac
 	events.StartRecordingToSink(&typedcorev1.EventSinkImpl{Interface: client.CoreV1().Events("")})
 	running.Go(func() { nc.view.run(ctx) })
 	running.Go(func() { policies.run(ctx) })
+	running.Go(func() { runRebalancer(ctx, t.cfg, client, nc.view, nc.events) })
 	return nc.run(ctx, changed)
 }
 

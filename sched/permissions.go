@@ -30,7 +30,7 @@ func LeaderRules() []rbacv1.PolicyRule {
 		rule("", []string{"patch"}, "nodes/status", "pods/status"),
 		rule("", []string{"delete"}, "persistentvolumeclaims"), // claims that may start empty
 		rule("coordination.k8s.io", []string{"get", "create", "patch", "delete"}, "leases"),
-		// Node autoscaling.
+		// Node autoscaling. Rebalancing evicts pods too.
 		named([]string{"get", "list", "watch"}, "secrets", ProviderSecret),
 		named([]string{"create", "patch", "delete"}, "configmaps", ScalingConfigMap),
 		rule("", []string{"create"}, "pods/eviction"),

@@ -67,6 +67,7 @@ func (o *options) addFlags(flags *pflag.FlagSet) {
 	flags.StringVar(&o.CgroupDriver, "cgroup-driver", o.CgroupDriver, "cgroup driver for pods: cgroupfs, systemd, or auto")
 	flags.StringVar(&o.RuntimeEndpoint, "container-runtime-endpoint", o.RuntimeEndpoint, "socket of an external container runtime, such as unix:///run/containerd/containerd.sock (default the embedded containerd)")
 	flags.StringVar(&o.RegistryDir, "registry-dir", o.RegistryDir, "directory with mirrors and CAs of image registries, in containerd's certs.d format")
+	flags.DurationVar(&o.RebalanceAfter, "rebalance-after", o.RebalanceAfter, "how long a node must be back after a long outage before replicas are spread over it again; 0 turns this off; the leader's value applies")
 	flags.BoolVar(&o.PeerImages, "peer-images", o.PeerImages, "fetch images from members that have them, and serve the images of this node to them")
 	flags.StringArrayVar(&o.APIServerArgs, "apiserver-arg", nil, "extra flag for kube-apiserver, key=value; may be repeated")
 	flags.StringArrayVar(&o.ControllerArgs, "controller-arg", nil, "extra flag for kube-controller-manager, key=value; may be repeated")

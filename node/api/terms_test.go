@@ -199,6 +199,7 @@ func TestTerms(t *testing.T) {
 	if len(slices.Items) != 1 || slices.Items[0].Endpoints[0].Addresses[0] != "192.0.2.1" {
 		t.Errorf("endpoints of default/kubernetes: %+v", slices.Items)
 	}
+	checkRebalance(t, p, p.term(100, exits))
 	p.follows.Store(true) // it stops as a follower
 }
 
