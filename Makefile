@@ -25,7 +25,7 @@ FROM ?= 2219adc 6d2a731
 SUITES ?= bookworm trixie
 ARCH ?= amd64 arm64
 
-ACCEPT := $(addprefix accept-,up watch keep roam outage majority asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime images drop names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
+ACCEPT := $(addprefix accept-,up watch keep roam outage majority rebalance asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime images drop names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
 
 .PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
@@ -164,6 +164,9 @@ accept-outage: bin/accept ## 4 of 5 nodes crash, the leader first: the last one 
 
 accept-majority: bin/accept ## all but one of 3 or 5 nodes crash at once: the last one takes over (root)
 	bin/accept majority
+
+accept-rebalance: bin/accept ## two of three nodes crash and return: the replicas are spread again (root)
+	bin/accept rebalance
 
 accept-asleep: bin/accept ## all nodes, then only the leader, pause for a minute: no pod moves when they resume (root)
 	bin/accept asleep

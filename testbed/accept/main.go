@@ -123,6 +123,9 @@ func daemonFlags(name string) []string {
 	if strings.HasPrefix(name, "once-") {
 		return onceFlags(name)
 	}
+	if name == "rebalance" {
+		return []string{"--rebalance-after=15s"}
+	}
 	pool := "--load-balancer-pool=" + scenario.LoadBalancerPool
 	return map[string][]string{"cloud": {"--cloud-provider=external"}, "removed": {"--pod-security=baseline"}, "pool": {pool}, "pool-nft": {pool, "--service-proxy=nftables"}}[name]
 }
@@ -134,6 +137,7 @@ func trials() []trial {
 		{"roam", "clients moved between nodes hundreds of times under write load miss nothing", roamTrial, nil},
 		{"outage", "all nodes but one crash, the leader first; the last one serves; all come back", outageTrial, nil},
 		{"majority", "all nodes but one crash at once, and the last one runs all workloads", majorityTrial, []int{3, 5}},
+		{"rebalance", "replicas are spread again when two of three nodes are back", rebalanceTrial, []int{3}},
 		{"asleep", "no pod moves when nodes resume after a minute's pause", asleepTrial, []int{3}},
 		{"cut", "the cluster is partitioned for a minute, with edits on both sides, and heals", partitionTrial, nil},
 		{"join", "a joining node copies many objects, and serves them", joinTrial, []int{2}},
@@ -276,6 +280,10 @@ func partitionTrial(ctx context.Context, b *scenario.Bed, set settings) error {
 // majorityTrial keeps the second node, as the README does.
 func majorityTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
 	return b.Majority(ctx, b.Nodes[1], 2*time.Minute)
+}
+
+func rebalanceTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
+	return b.Rebalance(ctx)
 }
 
 func asleepTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
