@@ -179,6 +179,16 @@ func TestEverythingIsShown(t *testing.T) {
 	}
 }
 
+func TestStalledAndStoppingNodes(t *testing.T) {
+	nodes := []Node{{Name: "n1", State: On, Leads: true}, {Name: "n2", State: Stalled, Pods: 4}, {Name: "n3", State: Stopping}}
+	f := browse(t, saved(t, Record{Ended: true, Moments: []Moment{{At: 0, Nodes: nodes}, {At: 9, Nodes: nodes}}}), drawn)
+	f.check(t)
+	f.has(t, "1 stalled, 1 stopping", "4 pods")
+	if want := "n2: stalled, 0:00 to 0:09"; !slices.Contains(f.Titles, want) {
+		t.Errorf("the timeline lacks %q: %q", want, f.Titles)
+	}
+}
+
 // The page displays any object name as plain text and never interprets it.
 func TestHostileNames(t *testing.T) {
 	names := []string{
@@ -191,7 +201,8 @@ func TestHostileNames(t *testing.T) {
 		e := Event{At: 1, Kind: Kind(name), Text: name, Nodes: []string{name}, Recoveries: []Recovery{{What: name, Seconds: 1}}}
 		r.Events = append(r.Events, e)
 		r.Objects.Members = append(r.Objects.Members, Member{name, name, name, name, name})
-		r.Objects.Pods = append(r.Objects.Pods, Pod{name, name, name, name, false})
+		r.Objects.Pods = append(r.Objects.Pods, Pod{name, name, name, name, false, name})
+		r.Objects.Reactions = append(r.Objects.Reactions, Reaction{name, name, name, name})
 		r.Objects.Services = append(r.Objects.Services, Service{name, name, name, name, name, 1})
 		r.Objects.Conflicts = append(r.Objects.Conflicts, Conflict{name, name, name, name, name})
 		r.Objects.Omitted = append(r.Objects.Omitted, name)
@@ -206,7 +217,7 @@ func TestHostileNames(t *testing.T) {
 	f := browse(t, saved(t, r), drawn)
 	f.check(t)
 	for _, name := range names {
-		if n := strings.Count(f.Text, name); n < 18 {
+		if n := strings.Count(f.Text, name); n < 23 {
 			t.Errorf("%q appears on the page %d times", name, n)
 		}
 	}
@@ -219,7 +230,7 @@ func TestLargeRecord(t *testing.T) {
 	r := sample(20, 3600, 60)
 	r.Objects = &Objects{}
 	for i := range 3000 {
-		r.Objects.Pods = append(r.Objects.Pods, Pod{"default", fmt.Sprintf("web-%04d", i), "n1", "Running", true})
+		r.Objects.Pods = append(r.Objects.Pods, Pod{"default", fmt.Sprintf("web-%04d", i), "n1", "Running", true, ""})
 	}
 	f := browse(t, saved(t, r), `async (page, found) => {
 		await until("it is drawn", () => page.querySelector("#objects table"));

@@ -52,11 +52,13 @@ type State string
 
 // States of a node.
 const (
-	On      State = "on"
-	Suspect State = "suspect" // has just stopped answering
-	Paused  State = "paused"
-	Off     State = "off"     // dead, or switched off
-	Unknown State = "unknown" // no member answers
+	On       State = "on"
+	Suspect  State = "suspect"  // has just stopped answering
+	Stalled  State = "stalled"  // its machine answers and its pods run, but its daemon does not
+	Stopping State = "stopping" // its machine shuts down
+	Paused   State = "paused"
+	Off      State = "off"     // dead, or switched off
+	Unknown  State = "unknown" // no member answers
 )
 
 // Load counts the requests of clients outside of the cluster since the moment before.
@@ -97,6 +99,7 @@ type Objects struct {
 	Pods      []Pod      `json:"pods"`
 	Services  []Service  `json:"services"`
 	Conflicts []Conflict `json:"conflicts"`
+	Reactions []Reaction `json:"reactions"`
 	Omitted   []string   `json:"omitted,omitempty"` // what could not be read, and why
 }
 
@@ -117,6 +120,15 @@ type Pod struct {
 	Node      string `json:"node"`
 	Status    string `json:"status"`
 	Ready     bool   `json:"ready"`
+	Note      string `json:"note,omitempty"` // says that it is a substitute, an original or pinned
+}
+
+// Reaction is a Kubernetes Event that Moot has recorded.
+type Reaction struct {
+	When    string `json:"when"`
+	Object  string `json:"object"`
+	Reason  string `json:"reason"`
+	Message string `json:"message"`
 }
 
 // Service is a line of `kubectl get services`, with its number of ready endpoints.

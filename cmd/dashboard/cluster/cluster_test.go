@@ -85,6 +85,7 @@ func newAPI() *fakeAPI {
 			{"name":"n1","addr":"192.0.2.1:7443","api":"192.0.2.1:6443","state":"alive","version":"0.1","self":true},
 			{"name":"n3","addr":"192.0.2.3:7443","state":"dead","version":"0.1"},
 			{"name":"n4","api":"192.0.2.4:6443","state":"left"}]}`},
+		"/api/v1/nodes": {200, `{"items":[]}`}, "/api/v1/events": {200, `{"items":[]}`},
 		conflictsPath: {200, `[{"key":"/registry/configmaps/default/c","path":".data[\"a\"]","lost":"one","lostAt":"2026-01-01T00:00:00Z"}]`},
 		"/api/v1/pods": {200, podTable(
 			[5]string{"web-1", "n1", "1/1", "Running", "ReplicaSet"}, [5]string{"web-2", "n2", "0/1", "CrashLoopBackOff", "ReplicaSet"},
@@ -180,7 +181,7 @@ func TestPartialAccess(t *testing.T) {
 func TestOneNamespace(t *testing.T) {
 	api := newAPI()
 	pods := api.paths["/api/v1/pods"].body
-	for _, path := range []string{statusPath, conflictsPath, "/api/v1/nodes", "/api/v1/pods", "/api/v1/services", "/apis/discovery.k8s.io/v1/endpointslices"} {
+	for _, path := range []string{statusPath, conflictsPath, "/api/v1/nodes", "/api/v1/events", "/api/v1/pods", "/api/v1/services", "/apis/discovery.k8s.io/v1/endpointslices"} {
 		code, body := forbid("see " + path)
 		api.set(path, code, body)
 	}

@@ -49,6 +49,12 @@ func (h *history) note(r *dashboard.Record, at float64, nodes []dashboard.Node, 
 		case known && old.State != dashboard.Off && n.State == dashboard.Off:
 			event(dashboard.Fault, n.Name, "%s is dead")
 			fault = true
+		case known && old.State != n.State && n.State == dashboard.Stalled:
+			event(dashboard.Fault, n.Name, "%s is stalled")
+		case known && old.State == dashboard.On && n.State == dashboard.Stopping:
+			event(dashboard.Change, n.Name, "%s shuts down")
+		case known && old.State == dashboard.Stalled && n.State == dashboard.On:
+			event(dashboard.Repair, n.Name, "%s answers again")
 		case known && old.State == dashboard.Off && n.State != dashboard.Off:
 			event(dashboard.Repair, n.Name, "%s is back")
 		}

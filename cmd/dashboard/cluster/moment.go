@@ -41,12 +41,19 @@ func (l *snapshot) members() (nodes []dashboard.Node) {
 	if l.status == nil {
 		for i := range l.nodes {
 			n := dashboard.Node{Name: l.nodes[i].Name, State: dashboard.Off, Side: 1}
-			if isReady(&l.nodes[i]) {
-				n.State = dashboard.On
+			switch tainted := taintedState(&l.nodes[i]); {
+			case isReady(&l.nodes[i]):
+				n.State = cmp.Or(tainted, dashboard.On)
+			case tainted == dashboard.Stalled:
+				n.State = tainted
 			}
 			nodes = append(nodes, n)
 		}
 		return nodes
+	}
+	stopping := map[string]bool{} // the taint remains while the machine is off
+	for i := range l.nodes {
+		stopping[l.nodes[i].Name] = taintedState(&l.nodes[i]) == dashboard.Stopping
 	}
 	var own uint64 // changes that the polled member lacks
 	for _, m := range l.status.Members {
@@ -57,6 +64,9 @@ func (l *snapshot) members() (nodes []dashboard.Node) {
 			continue
 		}
 		n := dashboard.Node{Name: m.Name, State: stateOf(m.State), Side: 1, Leads: m.Name == l.status.Leader, Behind: changes(m.Ahead)}
+		if n.State == dashboard.On && stopping[m.Name] {
+			n.State = dashboard.Stopping
+		}
 		switch {
 		case m.Self:
 			n.Behind = changes(own)
@@ -84,6 +94,8 @@ func stateOf(state string) dashboard.State {
 		return dashboard.On
 	case "suspect", "restarting": // its daemon is silent, its pods run
 		return dashboard.Suspect
+	case "stalled":
+		return dashboard.Stalled
 	case "dead":
 		return dashboard.Off
 	}
@@ -98,8 +110,13 @@ func (l *snapshot) objects() *dashboard.Objects {
 			return dashboard.Member{Name: m.Name, Address: m.Addr, State: m.State, Version: m.Version, Replication: m.replication()}
 		})
 	}
+	frozen := l.frozenPods()
 	o.Pods = rows(l.pods, func(p *pod) dashboard.Pod {
-		return dashboard.Pod{Namespace: p.namespace, Name: p.name, Node: p.node, Status: p.status, Ready: p.ready}
+		row := dashboard.Pod{Namespace: p.namespace, Name: p.name, Node: p.node, Status: p.status, Ready: p.ready, Note: p.note}
+		if frozen[p.uid] && p.status == "Running" { // the kubelet does not know of a freeze
+			row.Status, row.Ready = "Frozen", false
+		}
+		return row
 	})
 	slices.SortStableFunc(o.Pods, func(a, b dashboard.Pod) int { return cmp.Compare(rank(a), rank(b)) })
 	o.Services = rows(l.services, func(s *service) dashboard.Service {
@@ -116,6 +133,7 @@ func (l *snapshot) objects() *dashboard.Objects {
 	})
 	slices.Reverse(o.Conflicts) // the newest first
 	o.Pods = truncate(o, "pods", o.Pods)
+	o.Reactions = truncate(o, "Events", rows(l.events, reactionOf))
 	o.Services = truncate(o, "Services", o.Services)
 	o.Conflicts = truncate(o, "conflicts", o.Conflicts)
 	return o
@@ -133,12 +151,15 @@ func rows[From, To any](list []From, row func(*From) To) []To {
 	return all
 }
 
-// rank puts pods first that do not run as they should.
+// rank puts pods first that do not run as they should, and then those with a note.
 func rank(p dashboard.Pod) int {
-	if p.Ready || p.Status == "Completed" {
+	switch {
+	case !p.Ready && p.Status != "Completed":
+		return 0
+	case p.Note != "":
 		return 1
 	}
-	return 0
+	return 2
 }
 
 func truncate[T any](o *dashboard.Objects, what string, rows []T) []T {

@@ -15,6 +15,7 @@ import (
 	discoveryv1 "k8s.io/api/discovery/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	utilnet "k8s.io/apimachinery/pkg/util/net"
 	"k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/client-go/rest"
@@ -65,17 +66,20 @@ type conflict struct {
 // snapshot is the result of one poll. Lists that could not be read are nil.
 type snapshot struct {
 	status    *status       // nil if the member does not serve it
-	nodes     []corev1.Node // instead of the status
+	nodes     []corev1.Node // for their taints, and instead of a missing status
 	pods      []pod
 	allPods   bool // false if only one namespace was readable
 	services  []service
 	endpoints map[string]int // ready endpoints, by namespace/name of the Service
 	conflicts []conflict
-	omitted   []string // what could not be read, and why
+	events    []corev1.Event // of Moot itself, the newest first
+	omitted   []string       // what could not be read, and why
 }
 
 type pod struct {
+	uid                           types.UID
 	namespace, name, node, status string
+	note                          string // see noteOf
 	ready                         bool
 	stays                         bool // bound to its node: a DaemonSet or static pod
 }
@@ -88,6 +92,7 @@ type service struct {
 type reader struct {
 	client    *rest.RESTClient
 	namespace string // fallback for a user who may not list all namespaces
+	reactions reactions
 }
 
 func newReader(config *rest.Config, namespace string) (*reader, error) {
@@ -123,15 +128,13 @@ func (r *reader) readOnce(ctx context.Context, aliveWithin time.Duration) (*snap
 	queries := []query{
 		{"Leader and replication", r.readStatus}, {"Conflicts", r.readConflicts},
 		{"Pods", r.readPods}, {"Services", r.readServices}, {"Endpoints of Services", r.readEndpoints},
+		{"Nodes", r.readNodes}, {"Events", r.readReactions},
 	}
 	alive, cancel := context.WithTimeout(ctx, aliveWithin)
 	defer cancel()
 	statusErr := r.readStatus(alive, l)
-	if statusErr != nil {
-		if !isAnswer(statusErr) {
-			return nil, statusErr
-		}
-		queries = append(queries, query{"Nodes", r.readNodes})
+	if statusErr != nil && !isAnswer(statusErr) {
+		return nil, statusErr
 	}
 	ctx, cancel = context.WithTimeout(ctx, answerWithin)
 	defer cancel()
@@ -193,9 +196,12 @@ func explain(err error) string {
 	return err.Error()
 }
 
-// get decodes what is at a path.
-func (r *reader) get(ctx context.Context, path, accept string, into any) error {
+// get decodes what is at a path. selector is a field selector, or empty.
+func (r *reader) get(ctx context.Context, path, selector, accept string, into any) error {
 	request := r.client.Get().AbsPath(path)
+	if selector != "" {
+		request.Param("fieldSelector", selector)
+	}
 	if strings.HasPrefix(path, "/api") {
 		request.Param("resourceVersion", "0") // from the server's memory, which costs little
 	}
@@ -215,12 +221,12 @@ func (r *reader) get(ctx context.Context, path, accept string, into any) error {
 
 // list gets a resource's objects in all namespaces. If that is forbidden, it gets those of one
 // namespace and returns errOneNamespace with them.
-func (r *reader) list(ctx context.Context, group, resource, accept string, into any) error {
-	err := r.get(ctx, group+"/"+resource, accept, into)
+func (r *reader) list(ctx context.Context, group, resource, selector, accept string, into any) error {
+	err := r.get(ctx, group+"/"+resource, selector, accept, into)
 	if !apierrors.IsForbidden(err) || r.namespace == "" {
 		return err
 	}
-	if r.get(ctx, group+"/namespaces/"+r.namespace+"/"+resource, accept, into) != nil {
+	if r.get(ctx, group+"/namespaces/"+r.namespace+"/"+resource, selector, accept, into) != nil {
 		return err // the first error is more informative
 	}
 	return fmt.Errorf("%w, %s: %w", errOneNamespace, r.namespace, err)
@@ -244,7 +250,7 @@ func (r *row) cell(column string) string {
 // table lists a resource. Like list, it returns objects with an errOneNamespace.
 func (r *reader) table(ctx context.Context, resource string) ([]row, error) {
 	var t metav1.Table
-	listErr := r.list(ctx, "/api/v1", resource, "application/json;as=Table;v=v1;g=meta.k8s.io,", &t)
+	listErr := r.list(ctx, "/api/v1", resource, "", "application/json;as=Table;v=v1;g=meta.k8s.io,", &t)
 	if listErr != nil && !errors.Is(listErr, errOneNamespace) {
 		return nil, listErr
 	}
@@ -264,7 +270,7 @@ func (r *reader) table(ctx context.Context, resource string) ([]row, error) {
 
 func (r *reader) readStatus(ctx context.Context, l *snapshot) error {
 	var s status
-	if err := r.get(ctx, statusPath, "", &s); err != nil {
+	if err := r.get(ctx, statusPath, "", "", &s); err != nil {
 		return err
 	}
 	l.status = &s
@@ -272,12 +278,12 @@ func (r *reader) readStatus(ctx context.Context, l *snapshot) error {
 }
 
 func (r *reader) readConflicts(ctx context.Context, l *snapshot) error {
-	return r.get(ctx, conflictsPath, "", &l.conflicts)
+	return r.get(ctx, conflictsPath, "", "", &l.conflicts)
 }
 
 func (r *reader) readNodes(ctx context.Context, l *snapshot) error {
 	var list corev1.NodeList
-	err := r.get(ctx, "/api/v1/nodes", "", &list)
+	err := r.get(ctx, "/api/v1/nodes", "", "", &list)
 	l.nodes = list.Items
 	return err
 }
@@ -289,7 +295,7 @@ func (r *reader) readPods(ctx context.Context, l *snapshot) error {
 }
 
 func podOf(r *row) pod {
-	p := pod{namespace: r.Namespace, name: r.Name, node: strings.Trim(r.cell("Node"), "<>"), status: r.cell("Status")}
+	p := pod{uid: r.UID, note: noteOf(r), namespace: r.Namespace, name: r.Name, node: strings.Trim(r.cell("Node"), "<>"), status: r.cell("Status")}
 	up, all, _ := strings.Cut(r.cell("Ready"), "/")
 	p.ready = p.status == "Running" && up == all && all != "0"
 	for _, owner := range r.OwnerReferences {
@@ -316,7 +322,7 @@ func serviceOf(r *row) service {
 // slices, one per IP family.
 func (r *reader) readEndpoints(ctx context.Context, l *snapshot) error {
 	var list discoveryv1.EndpointSliceList
-	err := r.list(ctx, "/apis/discovery.k8s.io/v1", "endpointslices", "", &list)
+	err := r.list(ctx, "/apis/discovery.k8s.io/v1", "endpointslices", "", "", &list)
 	if err != nil && !errors.Is(err, errOneNamespace) {
 		return err
 	}

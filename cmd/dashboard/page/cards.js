@@ -8,7 +8,7 @@ function health(nodes, sides) {
   const parts = [];
   if (sides.size) parts.push(`split into ${sides.size} sides`);
   if (off) parts.push(`${off} of ${nodes.length} nodes off`);
-  for (const state of ["paused", "suspect", "unknown"]) {
+  for (const state of ["stalled", "stopping", "paused", "suspect", "unknown"]) {
     if (inState(state)) parts.push(`${inState(state)} ${state}`);
   }
   return { text: parts.join(", ") || (nodes.length === 1 ? "the node is on" : `all ${nodes.length} nodes are on`), good: !parts.length };

@@ -90,7 +90,7 @@ function listen() {
 
 // legend explains the timeline's colours.
 function legend() {
-  const entries = [["on", "on"], ["leads", "leads"], ["suspect", "suspect: not responding"], ["paused", "paused"], ["off", "off"], ["unknown", "unknown"], ["band pods", "ready pods"], ["band", "recovering"]];
+  const entries = [["on", "on"], ["leads", "leads"], ["suspect", "suspect: not responding"], ["stalled", "stalled: only its pods run"], ["stopping", "stopping"], ["paused", "paused"], ["off", "off"], ["unknown", "unknown"], ["band pods", "ready pods"], ["band", "recovering"]];
   byId("legend").replaceChildren(...entries.map(([look, text]) => html("li", { class: `chip ${look}` }, text)));
 }
 

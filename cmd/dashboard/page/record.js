@@ -50,7 +50,7 @@ function loadAt(index) {
   return any && until > since ? { served: served / (until - since), failed: failed / (until - since) } : null;
 }
 
-const isUp = (node) => node.state === "on" || node.state === "suspect" || node.state === "paused";
+const isUp = (node) => ["on", "suspect", "stalled", "stopping", "paused"].includes(node.state);
 
 // sidesOf maps the sides of a partition to 1, 2 …; it is empty without a partition.
 function sidesOf(nodes) {
@@ -60,5 +60,5 @@ function sidesOf(nodes) {
 
 const sideName = (number) => "side " + String.fromCharCode(64 + ((number - 1) % 26) + 1);
 const sideClass = (number) => `side-${((number - 1) % 4) + 1}`;
-const states = { on: "on", suspect: "suspect", paused: "paused", off: "off", unknown: "unknown" };
+const states = { on: "on", suspect: "suspect", stalled: "stalled", stopping: "stopping", paused: "paused", off: "off", unknown: "unknown" };
 const stateOf = (node) => states[node.state] || "unknown";

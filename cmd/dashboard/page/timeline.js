@@ -47,7 +47,7 @@ function moveCursor(at) {
 function hatches() {
   const pattern = (name, turn) => svg("pattern", { id: `hatch-${name}`, width: 7, height: 7, patternUnits: "userSpaceOnUse", patternTransform: `rotate(${turn})` },
     svg("line", { class: `hatch ${name}`, x1: 0, y1: 0, x2: 0, y2: 7 }));
-  return svg("defs", {}, pattern("suspect", 45), pattern("paused", 0));
+  return svg("defs", {}, pattern("suspect", 45), pattern("stalled", -45), pattern("paused", 0));
 }
 
 function drawAxis(plot, top, bottom) {
@@ -109,7 +109,7 @@ function drawLane(plot, name, y, most) {
     descriptions.push(`${words} from ${clockTime(segment.from)}`);
     const bar = { x, y, width, height: lane.bar };
     parts.push(svg("rect", { ...bar, class: look }, svg("title", {}, `${name}: ${words}, ${clockTime(segment.from)} to ${clockTime(segment.to)}`)));
-    if (state === "suspect" || state === "paused") parts.push(svg("rect", { ...bar, fill: `url(#hatch-${state})`, "pointer-events": "none" }));
+    if (["suspect", "stalled", "paused"].includes(state)) parts.push(svg("rect", { ...bar, fill: `url(#hatch-${state})`, "pointer-events": "none" }));
     if (side) parts.push(svg("rect", { x, y: y + lane.bar - 4, width, height: 4, class: `side ${sideClass(side)}` }));
     const label = [words, side && sideName(side), leads ? "leads" : state].find((text) => text && textWidth(text, 11, 600) + 8 <= width);
     if (label && label !== "on") parts.push(svg("text", { class: `state ${look}`, x: x + 5, y: y + (side ? 12 : 14), "pointer-events": "none" }, label));
