@@ -149,7 +149,7 @@ func stripOwned(o metav1.Object) metav1.ObjectMeta {
 	if owner := partition.Owner(o); owner != nil {
 		meta.OwnerReferences = []metav1.OwnerReference{*owner}
 	}
-	for _, key := range []string{partition.Annotation, partition.Inherited, corev1.MirrorPodAnnotationKey} {
+	for _, key := range []string{partition.Annotation, partition.Inherited, partition.MovedFrom, corev1.MirrorPodAnnotationKey} {
 		if value, ok := o.GetAnnotations()[key]; ok {
 			metav1.SetMetaDataAnnotation(&meta, key, value)
 		}
