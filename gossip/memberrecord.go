@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/mootkube/moot/gossip/crdt"
@@ -32,7 +33,26 @@ type MemberRecord struct {
 	FullRotation bool `json:"fullRotation,omitempty"` // its version can rotate the Kubernetes keys
 	RunOnce      bool `json:"runOnce,omitempty"`      // its version takes part in the primary component
 
+	Capability Capability `json:"capability,omitempty"`
+
 	Encryption *Encryption `json:"encryption,omitempty"` // nil: packets to its pods are not encrypted
+}
+
+// Capability numbers the protocol rules that a member's version knows. Each includes the earlier
+// ones. A rule applies only when all members have it.
+type Capability int
+
+// The capabilities, and what each added.
+const (
+	// CapabilityPins added pinned pods and stalled members to the primary component's record.
+	CapabilityPins Capability = 1
+
+	CurrentCapability = CapabilityPins
+)
+
+// AllHave reports whether all members have a capability.
+func AllHave(members []MemberRecord, c Capability) bool {
+	return !slices.ContainsFunc(members, func(m MemberRecord) bool { return m.Capability < c })
 }
 
 // Encryption describes a member's WireGuard endpoint, which receives the packets for its pods.

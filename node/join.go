@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/crdt"
 	"github.com/mootkube/moot/node/api"
 	"github.com/mootkube/moot/node/join"
@@ -103,7 +104,7 @@ func (n *Node) join(ctx context.Context) (*membership, error) {
 	}
 	dialer := join.Dialer{Token: token, Request: join.Request{
 		Name: n.cfg.NodeName, Machine: machine, Address: n.cfg.peerAddr(), Version: Version, Cluster: cluster,
-		Kubernetes: api.Minor(), RunOnce: true,
+		Kubernetes: api.Minor(), RunOnce: true, Capability: gossip.CurrentCapability,
 	}}
 	began := time.Now()
 	grant, err := n.requestJoin(ctx, &dialer)

@@ -30,7 +30,7 @@ var ownFiles = []string{
 	"bin", "containerd", directoriesFile, "dns", "kubeconfig", failover.File("kubeconfig"), "kubelet-starts", lockFile, "machine",
 	"membership.json", "node-ip", "pki", "store", "volumes",
 	"moot.sock", "containerd.sock", "containerd.sock.ttrpc", "etcd.sock", "policy.sock", "cni", "runc", "s", "store.run", sysctlsFile,
-	api.AuditPolicyFile, encryptionLog, primaryFile, primaryFile + atomicfile.Suffix, fenceDir, criProxyDir,
+	api.AuditPolicyFile, encryptionLog, primaryFile, primaryFile + atomicfile.Suffix, pinsFile, pinsFile + atomicfile.Suffix, fenceDir, criProxyDir,
 }
 
 // markerFiles are the ownFiles that no other program creates. A directory that a node uses always

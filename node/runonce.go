@@ -47,7 +47,9 @@ func (n *Node) openRunOnce(r *replica, self primary.Member, cluster string) (*ru
 	if err != nil {
 		return nil, err
 	}
-	locks, err := once.OpenLocks(n.cfg.fenceDir(), settings.Lease, settings.FenceReset)
+	locks, err := once.OpenLocks(once.LocksConfig{
+		FenceDir: n.cfg.fenceDir(), PinsFile: filepath.Join(n.cfg.DataDir, pinsFile), Lease: settings.Lease, Reset: settings.FenceReset,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +94,8 @@ func (n *Node) primaryComponent(r *replica) component {
 		return watchKeys(ctx, r.db, join.Members(), func() {
 			list, err := r.registry.List(ctx)
 			if err == nil {
-				err = r.once.agent.Register(voters(list))
+				members, older := voters(list)
+				err = r.once.agent.Register(members, older, gossip.AllHave(list, gossip.CapabilityPins))
 				start()
 			}
 			if err != nil && ctx.Err() == nil {

@@ -22,6 +22,7 @@ const (
 // File names in the node's directories.
 const (
 	primaryFile = "primary.json" // data directory: the record of the primary component
+	pinsFile    = "pins.json"    // data directory: the pods that run without a lease
 	fenceDir    = "fence"        // state directory
 	criProxyDir = "cri"          // state directory: the kubelet's proxy to the container runtime
 )

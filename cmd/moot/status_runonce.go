@@ -22,8 +22,8 @@ func sideLine(s *node.RunOnceStatus) string {
 	return line
 }
 
-// onceLines returns status lines about the pods that must not run twice: running, stopped and
-// waiting.
+// onceLines returns status lines about the pods that must not run twice: running, pinned,
+// stopped and waiting.
 func onceLines(s *node.RunOnceStatus) (lines []string) {
 	if s.Running > 0 {
 		lines = append(lines, fmt.Sprintf("%d running here that must not run twice", s.Running))
@@ -32,10 +32,11 @@ func onceLines(s *node.RunOnceStatus) (lines []string) {
 		names []string
 		text  string
 	}{
+		{s.Pinned, "pinned here by local volumes; needs no run lease"},
 		{s.Stopped, "stopped here because the run lease ended"},
 		{s.Absent, "lost; none start until the run lease there has ended"},
 		{s.Parked, "daemon stopped on purpose; pods stay there until it returns or is removed"},
-		{s.Fenced, "fenced; none run there"},
+		{s.Fenced, "fenced; only pinned pods may run there"},
 	} {
 		if len(group.names) > 0 {
 			lines = append(lines, strings.Join(group.names, ", ")+": "+group.text)

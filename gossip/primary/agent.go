@@ -18,8 +18,8 @@ const changeTimeout = 6 * time.Second
 
 // Fence stops this node's pods when their lease ends. No method waits for pods.
 type Fence interface {
-	// Report fills in Held, Wanted and Disarmed. It raises StopsWithin if an earlier daemon
-	// left a longer lease.
+	// Report fills in all but the member's name, its ID and Leaving. It raises StopsWithin if an
+	// earlier daemon left a longer lease.
 	Report(*Report)
 	// Renew arms the fence with a lease and lets the granted identities start. It ignores a new
 	// lease that has already expired. If the previous lease has expired, its pods are stopped
@@ -27,6 +27,11 @@ type Fence interface {
 	Renew(start time.Duration, granted []string) error
 	// Disarm lets pods run without a lease, and lets the granted identities start.
 	Disarm(granted []string) error
+	// Pin follows a renewal, with this node's pins in the formed record. The node may rely on
+	// these, also after a reboot, and on no others.
+	Pin(stored []Pin) error
+	// ReleaseIdle frees the identities of pods that have no processes.
+	ReleaseIdle() error
 	// Revoke ends the lease at once.
 	Revoke() error
 	// Check returns nil if a renewal would reach the fence.
@@ -73,6 +78,7 @@ type Agent struct {
 	state      State
 	registered []Member
 	older      []string      // members whose version lacks this protocol
+	upgraded   bool          // all members know pins and stalled members
 	leaving    bool          // this node wants to leave the component
 	promise    Report        // what it reported with its last promise
 	left       bool          // a component has formed with the knowledge that this node is leaving
@@ -101,13 +107,14 @@ func (a *Agent) Run(ctx context.Context) {
 }
 
 // Register sets the cluster's members, alive or not. older names those whose version lacks this
-// protocol. While there are any, the fence is disarmed and there is no component.
-func (a *Agent) Register(members []Member, older []string) error {
+// protocol. While there are any, the fence is disarmed and there is no component. upgraded says
+// that all members know pins and stalled members. Other versions would drop them from the record.
+func (a *Agent) Register(members []Member, older []string, upgraded bool) error {
 	a.handling.Lock()
 	defer a.handling.Unlock()
 	defer a.changed.Fire()
 	a.mu.Lock()
-	a.registered, a.older = members, older
+	a.registered, a.older, a.upgraded = members, older, upgraded
 	state := a.state
 	a.mu.Unlock()
 	a.leader.wake.Fire()
@@ -146,8 +153,11 @@ func (a *Agent) Confirm(ctx context.Context) error {
 
 // Leave takes this node out of the component. When it returns nil, all members have stored that
 // this node keeps its identities, and the fence is disarmed. No more identities start here until
-// [Agent.Stay].
+// [Agent.Stay]. If only pinned pods still have processes, the node counts as fenced at once.
 func (a *Agent) Leave(ctx context.Context) error {
+	if err := a.cfg.Fence.ReleaseIdle(); err != nil {
+		a.cfg.Log.Warn("pods that have stopped stay reserved for this node", "err", err)
+	}
 	a.mu.Lock()
 	a.leaving = true
 	a.mu.Unlock()

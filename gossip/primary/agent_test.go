@@ -215,7 +215,7 @@ func (c *cluster) randomFault(random *rand.Rand) {
 	pick := func() string { return string(c.all[random.IntN(len(c.all))]) }
 	name := pick()
 	m := c.machines[rune(name[0])]
-	switch random.IntN(12) {
+	switch random.IntN(13) {
 	case 0, 1:
 		c.partition(name + pick())
 	case 2:
@@ -225,11 +225,13 @@ func (c *cluster) randomFault(random *rand.Rand) {
 	case 4:
 		_ = c.leave(name) // it fails outside the primary component
 	case 5:
-		m.fence.with(func() { m.fence.runs = false })
+		m.fence.with(func() { m.fence.runs = m.fence.runs && m.fence.pinned }) // a pinned pod restarts in place
 	case 6:
 		c.change(func() { m.latency = time.Millisecond << random.IntN(9) })
 	case 7:
 		c.witness.fail([]error{nil, errors.New("witness is down")}[random.IntN(2)])
+	case 10:
+		m.fence.with(func() { m.fence.wantsPin = !m.fence.wantsPin })
 	case 8, 9:
 		c.partition("")
 	default:

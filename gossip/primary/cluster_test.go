@@ -21,6 +21,7 @@ type cluster struct {
 	witness    memoryWitness
 	all        string
 	registered string
+	outdated   bool // a member does not know pins
 	machines   map[rune]*machine
 	streams    sync.WaitGroup
 
@@ -181,6 +182,8 @@ func (c *cluster) start(nodes string) {
 		var running sync.WaitGroup
 		m.agent, m.stop = agent, func() { cancel(); running.Wait() }
 		c.register(string(name), c.registered)
+		m.fence.with(func() { m.fence.runs = m.fence.runs || m.fence.pinned })
+		c.checkOnce()
 		c.change(func() { m.serve = func(conn net.Conn) { agent.Serve(ctx, conn) } })
 		running.Go(func() { agent.Run(ctx) })
 	}
@@ -190,7 +193,7 @@ func (c *cluster) start(nodes string) {
 func (c *cluster) register(nodes, registered string, older ...string) {
 	c.registered = registered
 	for _, name := range nodes {
-		if err := c.machines[name].agent.Register(members(registered), older); err != nil {
+		if err := c.machines[name].agent.Register(members(registered), older, !c.outdated); err != nil {
 			c.t.Error(err)
 		}
 	}

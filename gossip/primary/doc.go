@@ -27,6 +27,12 @@
 // grants, because the next leader learns them from the members. A member whose fence is disarmed is
 // parked, and the record lists its identities.
 //
+// # Pins
+//
+// A member asks for a [Pin] on an identity that it holds, which starts a term. Once the component
+// has formed, the pod needs no lease. The member reports the pin for as long as it relies on it, and
+// the record keeps it while the member is away.
+//
 // None of this state is in the replicated store, so no merge can change it.
 //
 // # Goroutines

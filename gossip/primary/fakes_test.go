@@ -13,6 +13,8 @@ const (
 	testIdentity = "db-0"
 )
 
+var testPin = Pin{Identity: testIdentity, UID: "first"}
+
 // memoryFence guards one identity. Its pod starts with the grant and dies with the lease.
 type memoryFence struct {
 	clock   func() time.Duration
@@ -20,6 +22,7 @@ type memoryFence struct {
 
 	mu                 sync.Mutex
 	wants, runs, armed bool
+	wantsPin, pinned   bool
 	deadline           time.Duration
 	kills              int
 }
@@ -28,7 +31,7 @@ type memoryFence struct {
 func (f *memoryFence) with(use func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.runs && f.armed && f.clock() >= f.deadline {
+	if f.runs && f.armed && !f.pinned && f.clock() >= f.deadline {
 		f.runs = false
 		f.kills++
 	}
@@ -37,13 +40,25 @@ func (f *memoryFence) with(use func()) {
 
 func (f *memoryFence) Report(r *Report) {
 	f.with(func() {
-		if r.Disarmed = !f.armed; f.runs {
+		if f.pinned || f.runs && f.wantsPin {
+			r.Pins = []Pin{testPin}
+		}
+		switch r.Disarmed = !f.armed; {
+		case f.pinned:
+		case f.runs:
 			r.Held = []string{testIdentity}
-		} else if f.wants {
+		case f.wants:
 			r.Wanted = []string{testIdentity}
 		}
 	})
 }
+
+func (f *memoryFence) Pin(stored []Pin) error {
+	f.with(func() { f.pinned = f.wantsPin && (f.pinned || f.runs) && slices.Contains(stored, testPin) })
+	return nil
+}
+
+func (*memoryFence) ReleaseIdle() error { return nil }
 
 func (f *memoryFence) set(armed bool, deadline time.Duration, granted []string) error {
 	starts := slices.Contains(granted, testIdentity)

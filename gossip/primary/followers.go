@@ -64,16 +64,18 @@ type roster struct {
 	followers  []*follower // sorted by name; empty unless this node is among them
 	registered []Member
 	witness    string
+	upgraded   bool
 }
 
 func (r roster) equal(other roster) bool {
-	return slices.Equal(r.followers, other.followers) && slices.Equal(r.registered, other.registered) && r.witness == other.witness
+	return slices.Equal(r.followers, other.followers) && slices.Equal(r.registered, other.registered) &&
+		r.witness == other.witness && r.upgraded == other.upgraded
 }
 
 func (l *leader) roster() roster {
 	a := l.agent
 	a.mu.Lock()
-	r := roster{registered: a.registered, witness: a.witnessID}
+	r := roster{registered: a.registered, witness: a.witnessID, upgraded: a.upgraded}
 	a.mu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()

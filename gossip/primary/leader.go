@@ -147,6 +147,9 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 		if base.Fenced(m.ID) && !m.Disarmed && len(m.Held) > 0 {
 			fenced = append(fenced, r.followers[i])
 		}
+		if !r.upgraded {
+			reports[i].Pins = nil
+		}
 	}
 	if _, err := l.askAll(ctx, fenced, msgRevoke, request{Term: term}); err != nil {
 		return Record{}, err
@@ -215,7 +218,7 @@ func (l *leader) renew(ctx context.Context, r roster, record Record, promises, l
 
 // samePlace reports whether two answers of a member lead to the same entry in a record.
 func samePlace(before, now answer) bool {
-	return before.Leaving == now.Leaving && (!before.Parks() || now.Parks())
+	return before.Leaving == now.Leaving && (!before.Parks() || now.Parks()) && slices.Equal(before.Pins, now.Pins)
 }
 
 func (l *leader) compareSettings(r roster) string {

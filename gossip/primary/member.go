@@ -203,6 +203,9 @@ func (a *Agent) renew(state State, r request) error {
 	default:
 		err = a.cfg.Fence.Renew(r.Lease, r.Granted)
 	}
+	if err == nil && !left {
+		err = a.cfg.Fence.Pin(state.Record.pinsOf(a.cfg.Self.ID))
+	}
 	if err != nil {
 		return err
 	}

@@ -53,6 +53,7 @@ type Record struct {
 	// Absent members are outside the newest component and may still have a lease.
 	Absent []Member `json:"absent,omitempty"`
 	Parked []Parked `json:"parked,omitempty"`
+	Pinned []Pinned `json:"pinned,omitempty"`
 }
 
 // Newer reports whether r replaces other.
@@ -74,7 +75,7 @@ func (r Record) Form() Record {
 	return r
 }
 
-// Fenced reports whether, according to the record, a member cannot be running any identity.
+// Fenced reports whether, according to the record, a member can be running only pinned identities.
 func (r Record) Fenced(id string) bool {
 	return !includes(r.Newest().Members, id) && !includes(r.Absent, id) && !r.isParked(id)
 }

@@ -15,6 +15,11 @@ type Report struct {
 	Disarmed bool     `json:"disarmed,omitempty"`
 	// Leaving is set if the member votes but is to be left out of the next component.
 	Leaving bool `json:"leaving,omitempty"`
+	// Pins are those that the record should have. They include all that the member relies on.
+	Pins []Pin `json:"pins,omitempty"`
+	// GivenUp has the UIDs of pins on wanted identities that no longer count, because a claim of
+	// theirs was deleted.
+	GivenUp []string `json:"givenUp,omitempty"`
 }
 
 // Parks reports whether the member's pods may outlast its lease.
@@ -82,6 +87,7 @@ func (r Record) Attempt(term Term, c Component, reports []Report, registered []M
 		Parked: slices.DeleteFunc(slices.Clone(r.Parked), func(p Parked) bool {
 			return includes(present, p.ID) || !includes(registered, p.ID)
 		}),
+		Pinned: r.nextPins(reports, registered),
 	}
 	for _, m := range reports {
 		if m.Parks() {
@@ -111,10 +117,15 @@ func (r Record) Grants(reports []Report) map[string][]string {
 	for _, m := range reports {
 		take(m.Held)
 	}
+	pinned := slices.DeleteFunc(slices.Clone(r.Pinned), func(p Pinned) bool { return includes(present, p.ID) })
+	for _, m := range reports {
+		pinned = append(pinned, Pinned{Member: m.Member, Pins: m.Pins})
+	}
 	grants := map[string][]string{}
 	for _, m := range reports {
 		for _, identity := range m.Wanted {
-			if !taken[identity] && !m.Leaving && includes(r.Newest().Members, m.ID) {
+			free := !taken[identity] && len(pinsAgainst(pinned, identity, m.GivenUp)) == 0
+			if free && !m.Leaving && includes(r.Newest().Members, m.ID) {
 				grants[m.ID], taken[identity] = append(grants[m.ID], identity), true
 			}
 		}

@@ -20,7 +20,7 @@ type Status struct {
 	// On the primary side, the other members are listed by the pods that they may be running.
 	Absent []string `json:"absent,omitempty"` // any, until their leases end
 	Parked []string `json:"parked,omitempty"` // those that ran when their daemons were stopped
-	Fenced []string `json:"fenced,omitempty"` // none
+	Fenced []string `json:"fenced,omitempty"` // only pinned ones
 
 	Warnings []string `json:"warnings,omitempty"`
 }

@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/crdt"
 	"github.com/mootkube/moot/node/pki"
 )
@@ -46,6 +47,8 @@ type Request struct {
 
 	Kubernetes int  `json:"kubernetes,omitempty"` // its Kubernetes minor version
 	RunOnce    bool `json:"runOnce,omitempty"`    // as in [gossip.MemberRecord]
+
+	Capability gossip.Capability `json:"capability,omitempty"`
 }
 
 // Grant contains everything that a machine needs to become a member.

@@ -114,6 +114,7 @@ func (r *Registry) UpdateSelf(ctx context.Context, self Self, entering bool) (go
 		}
 		settled.Address, settled.API, settled.FullRotation, settled.RunOnce = self.Address, self.API, true, true
 		settled.Version, settled.Kubernetes, settled.Encryption = self.Version, self.Kubernetes, self.Encryption
+		settled.Capability = gossip.CurrentCapability
 		return settled, nil
 	})
 	if err != nil {
@@ -195,6 +196,7 @@ func (r *Registry) admit(ctx context.Context, req Request, live []Live, by strin
 		}
 		admitted.Name, admitted.Machine, admitted.Address = req.Name, machine, req.Address
 		admitted.Version, admitted.Kubernetes, admitted.RunOnce = req.Version, req.Kubernetes, req.RunOnce
+		admitted.Capability = req.Capability
 		return admitted, nil
 	})
 	if err != nil {

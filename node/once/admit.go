@@ -41,7 +41,7 @@ func (p *Pods) Admit(ctx context.Context, namespace, name, uid string) error {
 			return nil
 		}
 	}
-	return fence.Ensure(ctx, p.cfg.Binary, p.cfg.Locks.dir)
+	return fence.Ensure(ctx, p.cfg.Binary, p.cfg.Locks.cfg.FenceDir)
 }
 
 // lookUp finds a pod. This informer may be behind the kubelet's. For a pod that needs a lock,
@@ -74,7 +74,7 @@ func (p *Pods) get(ctx context.Context, namespace, name, uid string) (*corev1.Po
 
 // acquire locks the pod's identity. It also returns when the pod no longer needs the lock.
 func (p *Pods) acquire(ctx context.Context, pod *corev1.Pod) error {
-	lock := fence.Pod{UID: string(pod.UID), Identity: identityOf(pod), Cgroup: p.findCgroup(string(pod.UID))}
+	lock := fence.Pod{UID: string(pod.UID), Identity: identityOf(pod), Cgroup: p.cfg.Locks.findCgroup(string(pod.UID))}
 	err := p.awaitGrant(ctx, pod, lock)
 	if err == nil && p.cfg.Locks.returnedWithin(replaceWithin) {
 		patch := fmt.Appendf(nil, `{"metadata":{"uid":%q,"annotations":{%q:%q}}}`, pod.UID, admittedAnnotation, time.Now().UTC().Format(time.RFC3339Nano))
@@ -97,8 +97,10 @@ func (p *Pods) awaitGrant(ctx context.Context, pod *corev1.Pod, lock fence.Pod) 
 	locks := p.cfg.Locks
 	granted, cancel := locks.changed.Add()
 	defer cancel()
-	defer locks.want(lock)()
-	defer p.setWaiting(lock.Identity, false)
+	givenUp, pinnedOn := p.checkPins(ctx, pod)
+	locks.want(lock, givenUp)
+	defer locks.withdraw(lock.UID)
+	defer p.setWaiting(lock.Identity, "")
 	p.cfg.Component.Hurry()
 	tick := time.NewTicker(syncEvery)
 	defer tick.Stop()
@@ -118,10 +120,12 @@ func (p *Pods) awaitGrant(ctx context.Context, pod *corev1.Pod, lock fence.Pod) 
 		select {
 		case <-granted:
 		case <-ctx.Done():
-			return fmt.Errorf("the pod must not run twice, and waits: %s", whyWaiting(side))
+			return fmt.Errorf("the pod must not run twice, and waits: %s", whyWaiting(side, pinnedOn))
 		case <-tick.C:
-			p.setWaiting(lock.Identity, true)
-			if why := whyWaiting(side); why != reported {
+			givenUp, pinnedOn = p.checkPins(ctx, pod)
+			locks.want(lock, givenUp)
+			if why := whyWaiting(side, pinnedOn); why != reported {
+				p.setWaiting(lock.Identity, why)
 				p.events.Eventf(pod, corev1.EventTypeWarning, "WaitsForPrimary", "The pod must not run twice, and waits: %s", why)
 				reported = why
 			}

@@ -10,28 +10,49 @@ import (
 	"github.com/mootkube/moot/node/fence"
 )
 
+// LocksConfig configures [Locks].
+type LocksConfig struct {
+	FenceDir string // a reboot clears it
+	PinsFile string // survives a reboot
+	Lease    time.Duration
+	Reset    fence.Reset
+}
+
+// request is a pod that waits for its identity.
+type request struct {
+	fence.Pod
+	givenUp []string // see [primary.Report]
+}
+
 // Locks tracks the identities that this node holds and wants. It is the node's [primary.Fence] and
 // the only writer of the fence's state.
 type Locks struct {
-	dir     string
-	lease   time.Duration
-	now     func() time.Duration
-	changed wake.All // fires when the pods in state change
+	cfg        LocksConfig
+	findCgroup func(uid string) fence.Cgroup
+	now        func() time.Duration
+	changed    wake.All // fires when the pods in state change
 
 	mu     sync.Mutex
 	state  fence.State
-	wanted map[string]fence.Pod // by UID
-	leased time.Duration        // since when this daemon has had a lease without a gap; 0: never
+	wanted map[string]request // by UID
+	leased time.Duration      // since when this daemon has had a lease without a gap; 0: never
+	// These are replaced, never changed in place. Pinned pods are not in state.
+	pinned, wantedPins []primary.Pin
 }
 
-// OpenLocks loads the state that an earlier daemon left in the fence's directory.
-func OpenLocks(dir string, lease time.Duration, reset fence.Reset) (*Locks, error) {
-	state, err := fence.Load(dir)
+// OpenLocks loads the state that an earlier daemon left.
+func OpenLocks(cfg LocksConfig) (*Locks, error) {
+	state, err := fence.Load(cfg.FenceDir)
 	if err != nil {
 		return nil, err
 	}
-	state.Reset = reset
-	return &Locks{dir: dir, lease: lease, now: fence.Now, state: state, wanted: map[string]fence.Pod{}}, nil
+	pins, err := loadPins(cfg.PinsFile)
+	if err != nil {
+		return nil, err
+	}
+	state.Reset = cfg.Reset
+	l := &Locks{cfg: cfg, findCgroup: fence.FindCgroup, now: fence.Now, state: state, wanted: map[string]request{}, pinned: pins, wantedPins: pins}
+	return l, l.update(l.sparePinnedLocked)
 }
 
 // update changes the state, first on disk for the fence and then in memory. If the lease has
@@ -39,6 +60,10 @@ func OpenLocks(dir string, lease time.Duration, reset fence.Reset) (*Locks, erro
 func (l *Locks) update(change func(*fence.State)) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	return l.updateLocked(change)
+}
+
+func (l *Locks) updateLocked(change func(*fence.State)) error {
 	next := l.currentLocked()
 	change(&next)
 	if len(next.Pods)+len(l.state.Pods) > 0 {
@@ -46,7 +71,7 @@ func (l *Locks) update(change func(*fence.State)) error {
 		if samePods && next.Armed == l.state.Armed && next.Deadline == l.state.Deadline {
 			return nil
 		}
-		if err := fence.Save(l.dir, next); err != nil {
+		if err := fence.Save(l.cfg.FenceDir, next); err != nil {
 			return err
 		}
 		if !samePods {
@@ -90,15 +115,16 @@ func (l *Locks) Report(r *primary.Report) {
 	}
 	for _, pod := range l.wanted {
 		r.Wanted = append(r.Wanted, pod.Identity)
+		r.GivenUp = append(r.GivenUp, pod.givenUp...)
 	}
-	r.Disarmed = !s.Armed
-	r.StopsWithin = s.Reset.StopsWithin(max(l.lease, s.Deadline-l.now()))
+	r.Disarmed, r.Pins = !s.Armed, l.pinsToStoreLocked(s)
+	r.StopsWithin = s.Reset.StopsWithin(max(l.cfg.Lease, s.Deadline-l.now()))
 }
 
 // Renew implements [primary.Fence].
 func (l *Locks) Renew(start time.Duration, granted []string) error {
 	return l.update(func(s *fence.State) {
-		if deadline := start + l.lease; l.now() < deadline {
+		if deadline := start + l.cfg.Lease; l.now() < deadline {
 			if l.leased == 0 || s.Expired(l.now()) {
 				l.leased = l.now()
 			}
@@ -116,6 +142,14 @@ func (l *Locks) Disarm(granted []string) error {
 	})
 }
 
+// ReleaseIdle implements [primary.Fence]. A pod without processes has no sandbox, so each of its
+// containers has yet to pass [Pods.Admit].
+func (l *Locks) ReleaseIdle() error {
+	return l.update(func(s *fence.State) {
+		s.Pods = slices.DeleteFunc(s.Pods, func(p fence.Pod) bool { return p.Cgroup != "" && !p.Cgroup.Populated() })
+	})
+}
+
 // Revoke implements [primary.Fence].
 func (l *Locks) Revoke() error {
 	return l.update(func(s *fence.State) { s.Armed, s.Deadline = true, 0 })
@@ -125,35 +159,45 @@ func (l *Locks) Revoke() error {
 func (l *Locks) Check() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return fence.Save(l.dir, l.currentLocked())
+	return fence.Save(l.cfg.FenceDir, l.currentLocked())
 }
 
 // grantLocked gives each identity to one of the pods that want it.
 func (l *Locks) grantLocked(s *fence.State, granted []string) {
 	for uid, pod := range l.wanted {
-		if slices.Contains(granted, pod.Identity) && !slices.ContainsFunc(s.Pods, func(p fence.Pod) bool { return p.Identity == pod.Identity && holds(p) }) {
-			s.Pods = append(slices.DeleteFunc(s.Pods, hasUID(uid)), pod)
+		inUse := slices.ContainsFunc(s.Pods, func(p fence.Pod) bool { return p.Identity == pod.Identity && holds(p) }) ||
+			slices.ContainsFunc(l.pinned, func(p primary.Pin) bool { return p.Identity == pod.Identity })
+		if slices.Contains(granted, pod.Identity) && !inUse {
+			s.Pods = append(slices.DeleteFunc(s.Pods, hasUID(uid)), pod.Pod)
 		}
 	}
 }
 
 func hasUID(uid string) func(fence.Pod) bool { return func(p fence.Pod) bool { return p.UID == uid } }
 
-// want asks for a pod's identity until cancel is called.
-func (l *Locks) want(pod fence.Pod) (cancel func()) {
+// want asks for a pod's identity until [Locks.withdraw].
+func (l *Locks) want(pod fence.Pod, givenUp []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.wanted[pod.UID] = pod
-	return func() {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		delete(l.wanted, pod.UID)
-	}
+	l.wanted[pod.UID] = request{Pod: pod, givenUp: givenUp}
 }
 
-// mayRun reports whether a pod has its identity and the node its lease.
+func (l *Locks) withdraw(uid string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.wanted, uid)
+}
+
+// mayRun reports whether a pod is pinned or runs under the lease.
 func (l *Locks) mayRun(uid string) bool {
-	return slices.ContainsFunc(l.current().Pods, func(p fence.Pod) bool { return p.UID == uid && !p.Revoked })
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return pinsPod(l.pinned, uid) || l.runs(l.currentLocked(), uid)
+}
+
+// runs reports whether a pod has its identity and the node its lease.
+func (l *Locks) runs(s fence.State, uid string) bool {
+	return !s.Expired(l.now()) && slices.ContainsFunc(s.Pods, func(p fence.Pod) bool { return p.UID == uid && !p.Revoked })
 }
 
 // returnedWithin reports whether the node may have counted as fenced less than d ago.
@@ -166,7 +210,7 @@ func (l *Locks) returnedWithin(d time.Duration) bool {
 // adopt adds a pod that is already running without a grant to the fence.
 func (l *Locks) adopt(pod fence.Pod) error {
 	return l.update(func(s *fence.State) {
-		if !slices.ContainsFunc(s.Pods, hasUID(pod.UID)) {
+		if !slices.ContainsFunc(s.Pods, hasUID(pod.UID)) && !pinsPod(l.pinned, pod.UID) {
 			s.Pods = append(s.Pods, pod)
 		}
 	})

@@ -22,7 +22,7 @@ func must(t *testing.T, err error) {
 
 func openLocks(t *testing.T, dir string, now *time.Duration) *Locks {
 	t.Helper()
-	l, err := OpenLocks(dir, lease, fence.ResetOff)
+	l, err := OpenLocks(LocksConfig{FenceDir: dir, PinsFile: filepath.Join(dir, "pins.json"), Lease: lease, Reset: fence.ResetOff})
 	must(t, err)
 	l.now = func() time.Duration { return *now }
 	return l
@@ -43,7 +43,8 @@ func report(l *Locks) (r primary.Report) {
 // grant gives a pod its identity, with a lease that starts now.
 func grant(t *testing.T, l *Locks, pod fence.Pod) {
 	t.Helper()
-	defer l.want(pod)()
+	l.want(pod, nil)
+	defer l.withdraw(pod.UID)
 	must(t, l.Renew(l.now(), []string{pod.Identity}))
 }
 
@@ -73,7 +74,7 @@ func TestExpiredLeaseIsNotRenewed(t *testing.T) {
 func TestLateRenewalGrantsNothing(t *testing.T) {
 	now := time.Hour
 	l := openLocks(t, t.TempDir(), &now)
-	defer l.want(fence.Pod{UID: "a", Identity: "ns/db-0"})()
+	l.want(fence.Pod{UID: "a", Identity: "ns/db-0"}, nil)
 	if must(t, l.Renew(now-lease, []string{"ns/db-0"})); l.mayRun("a") {
 		t.Error("the pod may run after a late renewal")
 	}

@@ -5,6 +5,9 @@
 // pod. [Pods.Run] frees the identity when the pod's processes are gone. [Locks] connects both to
 // package primary and package fence.
 //
+// A pinned pod starts like the others. Once the primary component has stored its pin, it leaves the
+// fence's state for a file that survives reboots, and needs neither a grant nor the lease.
+//
 // Pods.Run owns all goroutines.
 package once
 
@@ -37,6 +40,7 @@ const syncEvery = time.Second
 // Component is what [Pods] needs of a [primary.Agent].
 type Component interface {
 	Status() primary.Status
+	Pins(identity string) []primary.Pinned
 	Hurry()
 }
 
@@ -52,22 +56,23 @@ type Config struct {
 
 // Pods keeps the locks in sync with the node's pods.
 type Pods struct {
-	cfg        Config
-	informer   cache.SharedIndexInformer
-	changed    wake.All // fires when the informer's pods change
-	findCgroup func(uid string) fence.Cgroup
-	events     record.EventRecorder // set before the informer has a pod
-	stopped    map[string]bool      // UIDs whose stop was reported in an Event; used only by Run
+	cfg       Config
+	informer  cache.SharedIndexInformer
+	changed   wake.All             // fires when the informer's pods change
+	events    record.EventRecorder // set before the informer has a pod
+	stopped   map[string]bool      // UIDs whose stop was reported in an Event; used only by Run
+	announced []primary.Pin        // pins that were reported in an Event; used only by Run
 
 	mu      sync.Mutex
-	seen    map[string]bool // UIDs that were checked for processes that were already running
-	waiting map[string]bool // identities
-	failure error           // of the last sync
+	seen    map[string]bool   // UIDs that were checked for processes that were already running
+	waiting map[string]string // why, by identity
+	failure error             // of the last sync
 }
 
 // New returns a Pods. It starts no goroutines.
 func New(cfg Config) (*Pods, error) {
-	p := &Pods{cfg: cfg, findCgroup: fence.FindCgroup, seen: map[string]bool{}, waiting: map[string]bool{}}
+	p := &Pods{cfg: cfg, seen: map[string]bool{}, waiting: map[string]string{}}
+	p.announced, _ = cfg.Locks.pins()
 	p.informer = coreinformers.NewFilteredPodInformer(cfg.Client, "", 0, nil, func(o *metav1.ListOptions) {
 		o.FieldSelector = "spec.nodeName=" + cfg.Node
 	})
@@ -79,7 +84,7 @@ func New(cfg Config) (*Pods, error) {
 	return p, nil
 }
 
-// strip reduces a pod to its identity, policy and phase.
+// strip reduces a pod to its identity, policy, claims and phase.
 func strip(obj any) (any, error) {
 	pod, ok := obj.(*corev1.Pod)
 	if !ok {
@@ -88,7 +93,11 @@ func strip(obj any) (any, error) {
 	return &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{
 			Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID, ResourceVersion: pod.ResourceVersion, DeletionTimestamp: pod.DeletionTimestamp,
-			Annotations: map[string]string{partition.Annotation: string(partition.Of(pod))},
+			Annotations: map[string]string{
+				partition.Annotation:          string(partition.Of(pod)),
+				partition.PinnedAnnotation:    pod.Annotations[partition.PinnedAnnotation],
+				partition.ExclusiveAnnotation: pod.Annotations[partition.ExclusiveAnnotation],
+			},
 		},
 		Status: corev1.PodStatus{Phase: pod.Status.Phase},
 	}, nil
@@ -126,7 +135,7 @@ func (p *Pods) Run(ctx context.Context, ready func()) error {
 	defer tick.Stop()
 	cache.WaitForCacheSync(ctx.Done(), p.informer.HasSynced)
 	for ctx.Err() == nil {
-		p.noteFailure(errors.Join(p.adoptAll(), p.sync(ctx)))
+		p.noteFailure(errors.Join(p.adoptAll(), p.sync(ctx), p.syncPins(ctx)))
 		ready()
 		select {
 		case <-ctx.Done():
@@ -157,7 +166,7 @@ func (p *Pods) adoptAll() error {
 		if current[uid] = isOnce(pod) && !hasEnded(pod); !current[uid] || p.seen[uid] {
 			continue
 		}
-		if cgroup := p.findCgroup(uid); cgroup.Populated() {
+		if cgroup := p.cfg.Locks.findCgroup(uid); cgroup.Populated() {
 			if err := p.cfg.Locks.adopt(fence.Pod{UID: uid, Identity: identityOf(pod), Cgroup: cgroup}); err != nil {
 				return err
 			}
@@ -187,7 +196,7 @@ func (p *Pods) sync(ctx context.Context) error {
 		}
 	}
 	if guarded {
-		errs = append(errs, fence.Ensure(ctx, p.cfg.Binary, p.cfg.Locks.dir))
+		errs = append(errs, fence.Ensure(ctx, p.cfg.Binary, p.cfg.Locks.cfg.FenceDir))
 	}
 	return errors.Join(errs...)
 }

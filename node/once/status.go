@@ -13,6 +13,7 @@ import (
 type Status struct {
 	primary.Status
 	Running int       `json:"running"`           // pods that hold an identity
+	Pinned  []string  `json:"pinned,omitempty"`  // those of them that need no lease, as namespace/name
 	Stopped []string  `json:"stopped,omitempty"` // by the fence, as namespace/name
 	Waiting []Waiting `json:"waiting,omitempty"`
 }
@@ -36,7 +37,13 @@ func (p *Pods) Status() Status {
 			s.Running++
 		}
 	}
-	if problem := fence.Problem(p.cfg.Locks.dir); problem != "" {
+	pins, _ := p.cfg.Locks.pins()
+	for _, pin := range pins {
+		s.Pinned = append(s.Pinned, pin.Identity)
+	}
+	slices.Sort(s.Pinned)
+	s.Running += len(pins)
+	if problem := fence.Problem(p.cfg.Locks.cfg.FenceDir); problem != "" {
 		s.Warnings = append(s.Warnings, "fence: "+problem)
 	}
 	p.mu.Lock()
@@ -45,26 +52,29 @@ func (p *Pods) Status() Status {
 		s.Warnings = append(s.Warnings, p.failure.Error())
 	}
 	for _, identity := range slices.Sorted(maps.Keys(p.waiting)) {
-		s.Waiting = append(s.Waiting, Waiting{Pod: identity, Why: whyWaiting(s.Status)})
+		s.Waiting = append(s.Waiting, Waiting{Pod: identity, Why: p.waiting[identity]})
 	}
 	return s
 }
 
-func (p *Pods) setWaiting(identity string, waits bool) {
+// setWaiting records why a pod waits. An empty reason ends the wait.
+func (p *Pods) setWaiting(identity, why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.waiting[identity] = true; !waits {
+	if p.waiting[identity] = why; why == "" {
 		delete(p.waiting, identity)
 	}
 }
 
-func whyWaiting(s primary.Status) string {
+func whyWaiting(s primary.Status, pinnedOn []string) string {
 	const earlier = "an earlier pod of this name is still running"
 	switch {
 	case s.Enforced && !s.Primary:
 		return "its node is not on the primary side: " + s.Why
 	case len(s.Absent) > 0:
 		return "the run lease of " + strings.Join(s.Absent, ", ") + " has not ended yet"
+	case len(pinnedOn) > 0:
+		return "an earlier pod of this name is pinned to " + strings.Join(pinnedOn, ", ") + "; bring that node back, delete that pod's claim, or use moot remove if the machine is off for good"
 	case len(s.Parked) > 0:
 		return earlier + ", perhaps on " + strings.Join(s.Parked, ", ") + "; start the daemon there, or use moot remove if the machine is off for good"
 	}

@@ -18,7 +18,7 @@ const (
 func expect(t *testing.T, want Property, configs ...Config) {
 	t.Helper()
 	for _, cfg := range configs {
-		t.Run(fmt.Sprintf("%d nodes,%s,%d of %09b,%s,%s", cfg.Nodes, cfg.TieBreaker, cfg.MaxFaults, cfg.Faults, cfg.Detail, cfg.Without), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%d nodes,%s,%d of %b,%s,%s", cfg.Nodes, cfg.TieBreaker, cfg.MaxFaults, cfg.Faults, cfg.Detail, cfg.Without), func(t *testing.T) {
 			result := Check(cfg)
 			t.Logf("%d states", result.States)
 			if result.Violated != want {
@@ -35,6 +35,7 @@ func TestProtocol(t *testing.T) {
 		Config{2, none, AllFaults, 1, "", Full},
 		Config{3, leader, AllFaults, 1, "", Full},
 		Config{2, leader, PlannedStop, 4, "", Full},
+		Config{2, leader, Pinning | Partition | Reboot, 3, "", Full},
 	)
 }
 
@@ -57,6 +58,10 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		Config{2, leader, Freeze, 1, RevokeFenced, Full},
 		Config{2, leader, PlannedStop, 1, ParkLeaving, Full},
 		Config{2, witness, Partition, 2, ParkDisarmed, Full},
+		Config{2, leader, Pinning | Partition, 2, StorePinFirst, Full},
+		Config{2, leader, Pinning | Partition, 2, KeepPins, Full},
+		Config{2, leader, Pinning | Partition, 3, ReportPins, Full},
+		Config{2, leader, Pinning | Partition, 2, PinHeld, Full},
 	)
 	expect(t, Undisturbed,
 		Config{3, leader, PlannedStop, 2, StoreFormed, Full},

@@ -36,8 +36,9 @@ const (
 	Removal              // the machine is turned off and removed; it may join again
 	WitnessFailure       // it stops, or loses its disk
 	PodExit              // the identity becomes free
+	Pinning              // a pod gets the annotation that pins it, or loses it
 
-	AllFaults = PodExit<<1 - 1
+	AllFaults = Pinning<<1 - 1
 )
 
 // Rule is a part of the protocol.
@@ -65,6 +66,10 @@ const (
 	DisarmLeaving  Rule = "a leaving member disarms its fence"
 	ShrinkFirst    Rule = "a leaving member is not in the next component"
 	LeaveLast      Rule = "a daemon stops after all know that the component has formed"
+	StorePinFirst  Rule = "a member relies on a pin only after it was stored"
+	KeepPins       Rule = "the record keeps the pins of lost members"
+	ReportPins     Rule = "a member reports a pin for as long as it relies on it"
+	PinHeld        Rule = "only a pod that has its identity is pinned"
 )
 
 // Property is something that must hold.

@@ -25,6 +25,6 @@
 // Query, promise and revocation are one step for all members. Attempts and renewals reach each
 // member separately, late or never. A pod starts with its grant and dies at once. The network
 // has at most two sides. All nodes know the same registered members, none runs an older version,
-// and only machines that are off are removed. The model shows that progress is always possible,
+// and only machines that are off are removed. No pin is given up. The model shows that progress is always possible,
 // not that it happens in time.
 package once

@@ -28,6 +28,9 @@ func (m *model) protocol(s *state, step emit) {
 		if n.stream.request == renewing {
 			step("renew", only(i), func(s *state) { m.renew(s, i) })
 		}
+		if n.pinned && !n.runs {
+			step("start in place", only(i), func(s *state) { s.nodes[i].runs = true })
+		}
 		if n.left {
 			step("stop as planned", only(i), func(s *state) { s.nodes[i].stopDaemon() })
 		}
@@ -48,7 +51,11 @@ func (m *model) termIsDue(s *state, i int) bool {
 	return present != n.stream.members ||
 		m.absent(n.record)&(s.expired(present)|present) != 0 ||
 		n.lead.parked&^s.where((*node).parks) != 0 ||
-		present&s.where(func(n *node) bool { return n.leaving != n.stream.leaving }) != 0
+		present&s.where(func(n *node) bool { return n.leaving != n.stream.leaving || m.reportsPin(n) != n.stream.pins }) != 0
+}
+
+func (m *model) reportsPin(n *node) bool {
+	return n.pinned && m.follows(ReportPins) || n.wantsPin && (n.runs || n.pinned || !m.follows(PinHeld))
 }
 
 func (s *state) expired(present set) set {
@@ -80,7 +87,8 @@ func (m *model) startTerm(s *state, leader int, step emit) {
 	}
 	a := answers{
 		present:  present,
-		holding:  present & s.running(),
+		holding:  present & s.where((*node).holds),
+		pinning:  present & s.where(m.reportsPin),
 		disarmed: present & s.where(func(n *node) bool { return n.disarmed }),
 		leaving:  present & s.where(func(n *node) bool { return n.leaving }),
 	}
@@ -97,7 +105,7 @@ func (m *model) startTerm(s *state, leader int, step emit) {
 			for i := range present.all() {
 				n := &s.nodes[i]
 				n.promised, n.lead = t, leadership{}
-				n.stream = stream{attempt: record{content: content, term: t}, members: present, leaving: n.leaving}
+				n.stream = stream{attempt: record{content: content, term: t}, members: present, leaving: n.leaving, pins: m.reportsPin(n)}
 				if v.fenced.has(i) && m.follows(RevokeFenced) {
 					m.fence(s, i)
 				}
@@ -123,7 +131,7 @@ func (m *model) askWitness(s *state, leader int) {
 func (m *model) startRound(s *state, leader int, step emit) {
 	n := &s.nodes[leader]
 	step("send renewals", only(leader), func(s *state) { m.send(s, leader, renewing, 0) })
-	a := answers{present: n.stream.members, holding: n.lead.holders}
+	a := answers{present: n.stream.members, holding: n.lead.holders, pinning: n.lead.pinners}
 	a.leaving = s.connected(leader) & s.where(func(n *node) bool { return n.stream.leaving })
 	for i := range a.present.all() {
 		if a.wanting = only(i); m.grants(grantRequest{a, n.record.content, s.disks}) {
@@ -161,7 +169,7 @@ func (m *model) accept(s *state, i int) {
 	if m.follows(AllAccept) || n.lead.phase != idle {
 		n.record = n.stream.attempt
 	}
-	s.answer(i, n.stream.members|m.absent(n.stream.attempt))
+	m.answer(s, i, n.stream.members|m.absent(n.stream.attempt))
 }
 
 func (m *model) renew(s *state, i int) {
@@ -181,12 +189,15 @@ func (m *model) renew(s *state, i int) {
 	case n.stream.stale == 0 || !m.follows(IgnoreExpired):
 		n.disarmed, n.runs = false, n.runs || n.stream.granted
 	}
+	if !n.stream.leaving {
+		n.pinned = n.wantsPin && m.reportsPin(n) && (n.stream.pins || !m.follows(StorePinFirst))
+	}
 	n.overdue = n.overdue && n.expiredFor&n.stream.members != 0
-	s.answer(i, n.stream.members)
+	m.answer(s, i, n.stream.members)
 }
 
 // answer ends a request. The member's wait for the leases of the involved nodes starts again.
-func (s *state) answer(i int, involved set) {
+func (m *model) answer(s *state, i int, involved set) {
 	n := &s.nodes[i]
 	n.stream.request, n.stream.granted, n.stream.stale = idle, false, max(n.stream.stale, 1)-1
 	for j := range involved.all() {
@@ -195,7 +206,8 @@ func (s *state) answer(i int, involved set) {
 	for j := range (s.leaders() & s.connected(i)).all() {
 		lead := &s.nodes[j].lead
 		lead.waiting &^= only(i)
-		lead.holders |= s.running() & only(i)
+		lead.holders |= s.where((*node).holds) & only(i)
+		lead.pinners |= s.where(m.reportsPin) & only(i)
 	}
 }
 
@@ -223,7 +235,7 @@ func (m *model) timeOut(s *state, i int) {
 		}
 	}
 	if n.status == paused {
-		n.overdue = n.runs && !n.disarmed
+		n.overdue = n.holds() && !n.disarmed
 		return
 	}
 	m.fence(s, i)
@@ -231,7 +243,7 @@ func (m *model) timeOut(s *state, i int) {
 
 // fence ends a node's lease.
 func (m *model) fence(s *state, i int) {
-	if n := &s.nodes[i]; n.runs && !n.disarmed {
+	if n := &s.nodes[i]; n.holds() && !n.disarmed {
 		n.runs, s.disturbed = false, m.Faults == PlannedStop
 	}
 }

@@ -43,7 +43,7 @@ func cached[K comparable, V any](compute func(K) V) func(K) V {
 func (m *model) follows(rule Rule) bool { return m.Without != rule }
 
 func (m *model) index(r primary.Record) uint16 {
-	key := fmt.Sprint(r.Components, r.Absent, r.Parked)
+	key := fmt.Sprint(r.Components, r.Absent, r.Parked, r.Pinned)
 	if _, ok := m.indexes[key]; !ok {
 		if len(m.contents) > math.MaxUint16 {
 			panic("too many different records")
@@ -86,13 +86,16 @@ func (m *model) absent(r record) (nodes set) {
 }
 
 // answers are the reports of the members that are present.
-type answers struct{ present, holding, wanting, disarmed, leaving set }
+type answers struct{ present, holding, wanting, disarmed, leaving, pinning set }
 
 func (a answers) reports(d disks) (reports []primary.Report) {
 	for i := range a.present.all() {
 		r := primary.Report{Member: d.member(i), Disarmed: a.disarmed.has(i), Leaving: a.leaving.has(i)}
 		if a.holding.has(i) {
 			r.Held = []string{"db"}
+		}
+		if a.pinning.has(i) {
+			r.Pins = []primary.Pin{{Identity: "db"}}
 		}
 		if a.wanting.has(i) {
 			r.Wanted = []string{"db"}
@@ -160,6 +163,9 @@ func (m *model) decideAttempt(p proposal) uint16 {
 		c.Decider = leader.ID
 	default:
 		c.Decider = c.Members[0].ID
+	}
+	if !m.follows(KeepPins) {
+		base.Pinned = nil
 	}
 	if !m.follows(ParkLeaving) {
 		p.leaving = 0

@@ -65,6 +65,7 @@ type stream struct {
 	request phase // the request in flight
 	granted bool  // by that request
 	leaving bool  // the value reported with the promise
+	pins    bool  // likewise
 	stale   uint8 // number of upcoming requests whose lease has already expired
 }
 
@@ -74,6 +75,7 @@ type leadership struct {
 	seen    term // the term read from the witness
 	waiting set  // members that have not answered yet
 	holders set  // members that run the identity, according to their last answers
+	pinners set  // members that report a pin, likewise
 	parked  set  // parked members, according to their promises
 }
 
@@ -84,14 +86,17 @@ type node struct {
 	promised term
 	status   status
 
-	leaving, left  bool
-	runs, disarmed bool
+	leaving, left    bool
+	runs, disarmed   bool
+	wantsPin, pinned bool // the annotation, and whether the node relies on its pin
 
 	expiredFor set // these nodes have not answered since this one's timeout
 	overdue    bool
 }
 
-func (n *node) parks() bool { return n.runs && (n.disarmed || n.leaving) }
+func (n *node) holds() bool { return n.runs && !n.pinned }
+
+func (n *node) parks() bool { return n.holds() && (n.disarmed || n.leaving) }
 
 func (n *node) stopDaemon() {
 	n.status, n.stream, n.lead, n.leaving, n.left = noDaemon, stream{}, leadership{}, false, false
