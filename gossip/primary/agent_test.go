@@ -55,6 +55,40 @@ func TestWitnessChoosesOneSide(t *testing.T) {
 	})
 }
 
+func TestDeciderOfTwoNeedsNoLease(t *testing.T) {
+	simulate(t, "abc", TieLeader, 'a', func(c *cluster) {
+		c.powerOff("c")
+		c.settles("ab", "a")
+		c.kill("a")
+		c.settles("", "a")
+		c.start("abc")
+		c.settles("abc", "a")
+		c.undisturbed()
+		c.kill("a") // its fence is armed again
+		c.settles("bc", "b")
+	})
+}
+
+func TestLateMemberIsNotFencedAfterAnOutage(t *testing.T) {
+	simulate(t, "abc", TieLeader, 'c', func(c *cluster) {
+		c.change(func() { c.switchedOff = true })
+		pass(3 * testLease)
+		c.change(func() { c.switchedOff, c.isolated = false, "c" })
+		pass(regroupWithin - time.Second)
+		c.expect("ab", "")
+		c.countsAsFenced('a')
+		c.settles("ab", "a")
+	})
+}
+
+func TestDeadLeaderIsFencedWithinALease(t *testing.T) {
+	simulate(t, "abc", TieLeader, 'a', func(c *cluster) {
+		c.powerOff("a")
+		pass(testLease + time.Second)
+		c.expect("bc", "b")
+	})
+}
+
 func TestMinorityCannotConfirmOrLeave(t *testing.T) {
 	simulate(t, "abc", TieLeader, 'a', func(c *cluster) {
 		c.partition("a")
@@ -202,7 +236,7 @@ func TestRandomFaults(t *testing.T) {
 				}
 				c.partition("")
 				c.start(c.all)
-				pass(2 * testLease)
+				pass(3 * testLease)
 				if c.primary() != c.all || len(c.running()) != 1 {
 					c.t.Errorf("after healing, %q are primary and the identity runs on %q", c.primary(), c.running())
 				}

@@ -25,9 +25,10 @@ type cluster struct {
 	machines   map[rune]*machine
 	streams    sync.WaitGroup
 
-	mu       sync.Mutex
-	changed  chan struct{}
-	isolated string
+	mu          sync.Mutex
+	changed     chan struct{}
+	isolated    string
+	switchedOff bool // every node is alone
 }
 
 type machine struct {
@@ -85,7 +86,7 @@ func (c *cluster) change(apply func()) {
 func (c *cluster) partition(side string) { c.change(func() { c.isolated = side }) }
 
 func (c *cluster) linkedLocked(a, b rune) bool {
-	return strings.ContainsRune(c.isolated, a) == strings.ContainsRune(c.isolated, b)
+	return (a == b || !c.switchedOff) && strings.ContainsRune(c.isolated, a) == strings.ContainsRune(c.isolated, b)
 }
 
 func (c *cluster) upstream(self rune) (string, <-chan struct{}) {
@@ -272,7 +273,7 @@ func (c *cluster) expect(primary, running string) {
 // settles calls expect after all old leases have expired.
 func (c *cluster) settles(primary, running string) {
 	c.t.Helper()
-	pass(2 * testLease)
+	pass(3 * testLease)
 	c.expect(primary, running)
 }
 

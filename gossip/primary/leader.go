@@ -20,6 +20,10 @@ const (
 	// leaseRounds is how many requests it takes to read a member's clock, have all members
 	// confirm, and return the reading as a lease.
 	leaseRounds = 3
+	// After outage without a component, which is longer than an election, the network itself may
+	// have been down. The remaining members then get regroupWithin to return.
+	outage        = 8 * time.Second
+	regroupWithin = 15 * time.Second
 )
 
 // leader runs terms for the members that are connected to this node.
@@ -155,7 +159,7 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 		return Record{}, err
 	}
 	component := cfg.TieBreaker.component(base.Staying(reports), cfg.Self.ID, cmp.Or(r.witness, base.Newest().Witness))
-	record := base.Attempt(term, component, reports, r.registered, l.trackLeases(base.Term, term, promises))
+	record := base.Attempt(term, component, reports, r.registered, l.trackLeases(base.Term, term, promises, r.registered))
 	if vote.witness != "" {
 		ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 		defer cancel()
@@ -166,7 +170,7 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 
 // trackLeases returns a function that records when the pods of an absent member will have stopped,
 // and reports whether that time has passed.
-func (l *leader) trackLeases(base, term Term, promises []answer) func(Member) bool {
+func (l *leader) trackLeases(base, term Term, promises []answer, registered []Member) func(Member) bool {
 	now, known := l.agent.cfg.Clock(), l.expiry
 	if base != l.attempted {
 		known = nil // another leader may have renewed them
@@ -177,6 +181,9 @@ func (l *leader) trackLeases(base, term Term, promises []answer) func(Member) bo
 		expiry, ok := known[m.ID]
 		if !ok {
 			expiry = now - idle + m.StopsWithin
+		}
+		if idle >= outage && includes(registered, m.ID) {
+			expiry = max(expiry, now+regroupWithin)
 		}
 		if now < expiry {
 			l.expiry[m.ID] = expiry

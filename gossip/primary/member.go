@@ -198,7 +198,7 @@ func (a *Agent) renew(state State, r request) error {
 	switch {
 	case left:
 		err = a.cfg.Fence.Disarm(nil)
-	case state.Record.isAlone(a.cfg.Self.ID):
+	case state.Record.NeedsNoLease(a.cfg.Self.ID):
 		err = a.cfg.Fence.Disarm(r.Granted)
 	default:
 		err = a.cfg.Fence.Renew(r.Lease, r.Granted)

@@ -90,6 +90,13 @@ func (r Record) isAlone(id string) bool {
 	return r.Formed && len(members) == 1 && members[0].ID == id
 }
 
+// NeedsNoLease reports whether no other component can form without a member: it is alone, or it
+// decides the tie between two. The next attempt parks it until it has armed its fence again.
+func (r Record) NeedsNoLease(id string) bool {
+	c := r.Newest()
+	return r.isAlone(id) || r.Formed && len(c.Members) == 2 && c.Decider == id
+}
+
 func includes(members []Member, id string) bool {
 	return slices.ContainsFunc(members, func(m Member) bool { return m.ID == id })
 }

@@ -125,9 +125,7 @@ func (l *Locks) Report(r *primary.Report) {
 func (l *Locks) Renew(start time.Duration, granted []string) error {
 	return l.update(func(s *fence.State) {
 		if deadline := start + l.cfg.Lease; l.now() < deadline {
-			if l.leased == 0 || s.Expired(l.now()) {
-				l.leased = l.now()
-			}
+			l.noteReturnLocked(*s)
 			s.Armed, s.Deadline = true, deadline
 			l.grantLocked(s, granted)
 		}
@@ -137,9 +135,16 @@ func (l *Locks) Renew(start time.Duration, granted []string) error {
 // Disarm implements [primary.Fence].
 func (l *Locks) Disarm(granted []string) error {
 	return l.update(func(s *fence.State) {
+		l.noteReturnLocked(*s)
 		s.Armed, s.Deadline = false, 0
 		l.grantLocked(s, granted)
 	})
+}
+
+func (l *Locks) noteReturnLocked(before fence.State) {
+	if l.leased == 0 || before.Expired(l.now()) {
+		l.leased = l.now()
+	}
 }
 
 // ReleaseIdle implements [primary.Fence]. A pod without processes has no sandbox, so each of its

@@ -59,7 +59,7 @@ func (m *model) initial() *state {
 			s.nodes[i] = node{record: record{r.content, r.term, true}, promised: r.term, stream: stream{attempt: r, members: all}}
 		}
 	}
-	s.nodes[0].lead.phase = renewing
+	s.nodes[0].lead.phase, s.nodes[0].disarmed = renewing, m.needsNoLease(s, 0)
 	return s
 }
 
@@ -119,6 +119,8 @@ func (s *state) violated() Property {
 		return OnePrimary
 	case s.disturbed:
 		return Undisturbed
+	case s.needless:
+		return Spared
 	}
 	return ""
 }

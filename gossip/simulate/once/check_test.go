@@ -69,6 +69,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		Config{2, leader, PlannedStop, 1, ShrinkFirst, Full},
 		Config{2, leader, PlannedStop, 1, LeaveLast, Full},
 	)
+	expect(t, Spared, Config{2, leader, Kill, 1, DisarmDecider, Full})
 	expect(t, Progress, Config{2, leader, Removal, 1, AllMayForm, Full})
 }
 

@@ -70,6 +70,7 @@ const (
 	KeepPins       Rule = "the record keeps the pins of lost members"
 	ReportPins     Rule = "a member reports a pin for as long as it relies on it"
 	PinHeld        Rule = "only a pod that has its identity is pinned"
+	DisarmDecider  Rule = "the decider of two members disarms its fence"
 )
 
 // Property is something that must hold.
@@ -81,5 +82,6 @@ const (
 	RunsOnce    Property = "the identity runs on at most one node that is not overdue"
 	OnePrimary  Property = "at most one component can confirm leases"
 	Undisturbed Property = "a planned stop disturbs no pod"
+	Spared      Property = "a fence stops no pod that the other nodes could not replace"
 	Progress    Property = "after healing, the identity can run in a component of all members"
 )

@@ -1,5 +1,7 @@
 package once
 
+import "github.com/mootkube/moot/gossip/primary"
+
 // emit reports a possible step: its name, the nodes involved and its effect on the state.
 type emit func(name string, nodes set, change func(*state))
 
@@ -184,7 +186,7 @@ func (m *model) renew(s *state, i int) {
 	switch {
 	case n.stream.leaving:
 		n.disarmed = m.follows(DisarmLeaving)
-	case len(m.contents[n.record.content].Newest().Members) == 1:
+	case m.needsNoLease(s, i):
 		n.disarmed, n.runs = true, n.runs || n.stream.granted
 	case n.stream.stale == 0 || !m.follows(IgnoreExpired):
 		n.disarmed, n.runs = false, n.runs || n.stream.granted
@@ -194,6 +196,10 @@ func (m *model) renew(s *state, i int) {
 	}
 	n.overdue = n.overdue && n.expiredFor&n.stream.members != 0
 	m.answer(s, i, n.stream.members)
+}
+
+func (m *model) needsNoLease(s *state, i int) bool {
+	return m.leaseless(holder{s.nodes[i].record.content, s.disks, i})
 }
 
 // answer ends a request. The member's wait for the leases of the involved nodes starts again.
@@ -237,6 +243,9 @@ func (m *model) timeOut(s *state, i int) {
 	if n.status == paused {
 		n.overdue = n.holds() && !n.disarmed
 		return
+	}
+	if n.holds() && !n.disarmed && n.record.formed && m.TieBreaker == primary.TieLeader && m.Faults&Removal == 0 {
+		s.needless = !m.vote(ballot{n.record.content, s.disks, s.registered() &^ only(i), s.registered()}).won
 	}
 	m.fence(s, i)
 }

@@ -14,10 +14,11 @@ type model struct {
 	contents []primary.Record // without Term and Formed
 	indexes  map[string]uint16
 
-	vote    func(ballot) verdict
-	attempt func(proposal) uint16
-	form    func(uint16) uint16
-	grants  func(grantRequest) bool
+	vote      func(ballot) verdict
+	attempt   func(proposal) uint16
+	form      func(uint16) uint16
+	grants    func(grantRequest) bool
+	leaseless func(holder) bool
 }
 
 func newModel(cfg Config) *model {
@@ -25,6 +26,7 @@ func newModel(cfg Config) *model {
 	m.index(primary.Record{})
 	m.vote, m.attempt, m.grants = cached(m.decideVote), cached(m.decideAttempt), cached(m.decideGrant)
 	m.form = cached(func(content uint16) uint16 { return m.index(m.contents[content].Form()) })
+	m.leaseless = cached(m.decideLeaseless)
 	return m
 }
 
@@ -195,4 +197,16 @@ func (m *model) decideGrant(c grantRequest) bool {
 		c.holding = 0
 	}
 	return m.Detail != VotesOnly && len(m.contents[c.content].Grants(c.reports(c.disks))) > 0
+}
+
+// holder is a member with a formed record.
+type holder struct {
+	content uint16
+	disks   disks
+	node    int
+}
+
+func (m *model) decideLeaseless(h holder) bool {
+	r := m.contents[h.content].Form()
+	return r.NeedsNoLease(h.disks.member(h.node).ID) && (m.follows(DisarmDecider) || len(r.Newest().Members) == 1)
 }

@@ -121,6 +121,7 @@ type state struct {
 	partitioned set // the nodes that are partitioned from node 0
 	faults      uint8
 	disturbed   bool // a fence has killed a pod, although all stops were planned
+	needless    bool // a fence has stopped a pod that nobody could replace
 }
 
 func (s *state) where(test func(*node) bool) (found set) {
