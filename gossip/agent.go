@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"github.com/mootkube/moot/gossip/exchange"
 	"github.com/mootkube/moot/gossip/gather"
 	"github.com/mootkube/moot/gossip/history"
+	"github.com/mootkube/moot/gossip/ping"
 	"github.com/mootkube/moot/gossip/wake"
 )
 
@@ -52,8 +54,9 @@ type Agent struct {
 	stability stability
 	catching  *gather.Calls    // shares CatchUp calls between reads
 	history   *history.History // nil if each member assigns its own revisions
-	end       chan error       // ends Run with an error
-	announce  sync.Mutex       // held while the metadata is changed and broadcast
+	pinger    pinger
+	end       chan error // ends Run with an error
+	announce  sync.Mutex // held while the metadata is changed and broadcast
 
 	mu       sync.Mutex
 	running  *running // nil unless Run is running
@@ -102,10 +105,12 @@ func New(cfg Config) (*Agent, error) {
 		end:       make(chan error, 1),
 		metadata: metadata{
 			number: cfg.Number, origin: cfg.Store.Origin(), startTime: cfg.StartTime, api: cfg.API, version: cfg.Version,
-			machine: cfg.Machine[:min(len(cfg.Machine), tagMachineBytes)],
+			machine: cfg.Machine[:min(len(cfg.Machine), tagMachineBytes)], boot: cfg.Boot,
 		},
 		links: make(map[string]*link),
 	}
+	a.pinger.pending = make(map[ping.Nonce]pendingPing)
+	a.pinger.setKeys(cfg.Keys)
 	a.setReady = sync.OnceFunc(func() { close(a.ready) })
 	a.catching = gather.New(a.CatchUp, 1, catchUpEvery)
 	a.exchange = exchange.New(cfg.Store, partitions{a}, cfg.AckWait)
@@ -130,7 +135,9 @@ func (a *Agent) Run(ctx context.Context) error {
 		return fmt.Errorf("open gossip port: %w", err)
 	}
 	r := &running{ctx: ctx, port: port, joining: make(chan struct{}, 1), transport: newTransport(ctx, port, a.advertise(), label(a.cfg.Cluster), a.cfg.RemovedAt, a.log)}
-	g.Go(r.transport.receive)
+	g.Go(func() error {
+		return r.transport.receive(func(datagram []byte, from netip.AddrPort) bool { return a.receivePing(r, datagram, from) })
+	})
 	if err := a.newSerf(r); err != nil {
 		_ = r.transport.Shutdown()
 		return errors.Join(err, port.Close(), g.Wait())

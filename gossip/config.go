@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/gossip/crdt"
+	"github.com/mootkube/moot/gossip/ping"
 	"github.com/mootkube/moot/gossip/store"
 )
 
@@ -44,6 +45,8 @@ type Config struct {
 	Removed func(machine string) bool
 	// RemovedAt reports whether an address belongs to a removed machine and to no current member.
 	RemovedAt func(netip.Addr) bool
+	// Boot is the ID with which this machine's fence answers pings, or zero if it has no fence.
+	Boot ping.Boot
 	// Keys are the gossip keys, 32 bytes each. The first encrypts, all decrypt.
 	Keys [][]byte
 	// Seeds returns addresses of members to try, in addition to those in the member records. The

@@ -179,5 +179,6 @@ func (a *Agent) SetKeys(keys [][]byte) error {
 	if r == nil {
 		return errNotRunning
 	}
+	a.pinger.setKeys(keys)
 	return setKeys(r.keyring, keys)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/gossip/crdt"
+	"github.com/mootkube/moot/gossip/ping"
 )
 
 // The keys of the serf tags. All tags together are limited to 512 bytes.
@@ -22,6 +23,7 @@ const (
 	tagNoPods    = "p" // the kubelet is down
 	tagHistory   = "t" // the member supports the shared history
 	tagMachine   = "m" // the first characters of the machine ID
+	tagBoot      = "f" // the ID with which its fence answers pings
 
 	tagMachineBytes = 16
 )
@@ -38,6 +40,7 @@ type metadata struct {
 	noPods    bool
 	history   bool
 	machine   string
+	boot      ping.Boot
 }
 
 func (c metadata) tags() map[string]string {
@@ -65,6 +68,9 @@ func (c metadata) tags() map[string]string {
 	if c.machine != "" {
 		t[tagMachine] = c.machine
 	}
+	if c.boot != 0 {
+		t[tagBoot] = strconv.FormatUint(uint64(c.boot), 36)
+	}
 	return t
 }
 
@@ -86,6 +92,7 @@ func parseMetadata(tags map[string]string) metadata {
 		noPods:    tags[tagNoPods] != "",
 		history:   tags[tagHistory] != "",
 		machine:   tags[tagMachine],
+		boot:      ping.Boot(number(tagBoot, 64)),
 	}
 	if api, err := netip.ParseAddrPort(tags[tagAPI]); err == nil {
 		c.api = api

@@ -55,8 +55,9 @@ func newTransport(ctx context.Context, port Port, advertise netip.AddrPort, labe
 	return t
 }
 
-// receive reads datagrams from the port until it is closed.
-func (t *transport) receive() error {
+// receive reads datagrams from the port until it is closed. It offers those without the label to
+// other, which reports whether it has taken them.
+func (t *transport) receive(other func(datagram []byte, from netip.AddrPort) bool) error {
 	buf := make([]byte, maxPacket)
 	for {
 		n, from, err := t.port.ReadPacket(buf)
@@ -72,8 +73,10 @@ func (t *transport) receive() error {
 			}
 			continue
 		case !bytes.HasPrefix(buf[:n], t.header):
-			t.foreign.Add(1)
-			t.refusals.write(slog.LevelWarn, "datagram refused: not of this cluster", "from", from)
+			if t.removed(from.Addr()) || !other(buf[:n], from) {
+				t.foreign.Add(1)
+				t.refusals.write(slog.LevelWarn, "datagram refused: not of this cluster", "from", from)
+			}
 			continue
 		case !t.met.Load() || t.removed(from.Addr()):
 			continue

@@ -65,6 +65,7 @@ type Node struct {
 	registerMu sync.Mutex // held while this node's member record or its inputs change
 
 	removed removedMachines
+	pingsMu sync.Mutex // held while the fence's pings are configured, so that the newest settings win
 
 	services *proxy.Proxy     // set before components run
 	external runtime.External // set before components run, if the runtime is external
@@ -127,6 +128,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 			err = errors.Join(err, failed)
 		}
 	}()
+	defer n.stopPingsIfGone()
 	s := newStack(n.log, n.componentReady)
 	defer func() { n.forgetAPIServers(err) }()
 	defer s.stop()

@@ -5,9 +5,11 @@ import (
 	"context"
 	"crypto/x509"
 	"encoding/json"
+	"maps"
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -78,6 +80,13 @@ func (r *removedMachines) hasAddress(addr netip.Addr) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.addresses[addr]
+}
+
+// list returns the IDs and the addresses of the removed machines.
+func (r *removedMachines) list() (machines []string, addresses []netip.Addr) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Sorted(maps.Keys(r.machines)), slices.SortedFunc(maps.Keys(r.addresses), netip.Addr.Compare)
 }
 
 // refuses reports whether a client certificate belongs to a removed machine.
@@ -178,13 +187,13 @@ func (n *Node) removedComponent(r *replica) component {
 	}}
 }
 
-// lockOut reloads the set of removed machines and closes their connections.
+// lockOut reloads the set of removed machines, closes their connections and tells the fence.
 func (n *Node) lockOut(ctx context.Context, r *replica) error {
 	if err := n.removed.reload(ctx, r.registry); err != nil {
 		return err
 	}
 	r.agent.CloseRemoved()
-	return nil
+	return n.configurePings(r)
 }
 
 // removeMember removes a member and locks its machine out. It rejects a live member unless force is

@@ -13,8 +13,10 @@ import (
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/crdt"
 	"github.com/mootkube/moot/gossip/etcd"
+	"github.com/mootkube/moot/gossip/ping"
 	"github.com/mootkube/moot/gossip/primary"
 	"github.com/mootkube/moot/gossip/store"
+	"github.com/mootkube/moot/node/fence"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/peerimage"
 	"github.com/mootkube/moot/node/pki"
@@ -33,6 +35,7 @@ type replica struct {
 	schemas  *schemas
 	seeds    *join.Seeds
 	once     *runOnce
+	boot     ping.Boot
 	images   *peerimage.Exchange // nil if images are not shared
 }
 
@@ -50,6 +53,9 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 		return nil, err
 	}
 	r := &replica{identity: identity, schemas: newSchemas(), seeds: &join.Seeds{Known: addresses(m.Seeds), Given: n.cfg.Join, Log: n.log}}
+	if r.boot, err = fence.Boot(n.cfg.fenceDir()); err != nil {
+		return nil, err
+	}
 	cfg := store.DefaultConfig(n.cfg.storeDir())
 	cfg.Log, cfg.Node, cfg.Schema = n.log, m.Number, r.schemas
 	cfg.RunFile = filepath.Join(n.cfg.StateDir, "store.run")
@@ -65,7 +71,7 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 	gossipCfg.Cluster, gossipCfg.Version = keys.Cluster, Version
 	gossipCfg.Bind = netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(n.cfg.Port)) //nolint:gosec // Validate bounds the port
 	gossipCfg.Advertise, gossipCfg.API = n.cfg.peerAddr(), n.cfg.apiAddr()
-	gossipCfg.Identity, gossipCfg.Keys = identity.TLS, gossipKeys
+	gossipCfg.Identity, gossipCfg.Keys, gossipCfg.Boot = identity.TLS, gossipKeys, r.boot
 	machine, err := join.Machine(n.cfg.DataDir)
 	if err != nil {
 		return nil, errors.Join(err, db.Close())

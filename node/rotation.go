@@ -73,7 +73,7 @@ func (n *Node) reloadKeys(r *replica, m *membership) error {
 	if err != nil {
 		return err
 	}
-	return r.agent.SetKeys(keys)
+	return errors.Join(r.agent.SetKeys(keys), n.configurePings(r))
 }
 
 // fullRotation implements [rotation.Kubernetes].

@@ -111,7 +111,7 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 		cluster,
 		afterCopy,
 		{apiComponent, runtimeComponent, rotationComponent(rotation), n.certificateComponent(m), n.registerComponent(r, m)},
-		{n.objectsComponent(keys), fenceComponent},
+		{n.objectsComponent(keys), n.fenceProcessComponent(), fenceComponent},
 	} {
 		if err := s.start(ctx, together...); err != nil {
 			return err

@@ -78,7 +78,7 @@ func (f *fence) run(dir string) {
 		if problem != reported && os.WriteFile(filepath.Join(dir, problemFile), []byte(problem), 0o600) == nil {
 			reported = problem
 		}
-		if done {
+		if done && !answersPings(dir) {
 			return
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"strconv"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -18,59 +20,78 @@ import (
 // Name is the argv[0] that makes the binary run as the fence.
 const Name = "moot-fence"
 
+// processName is the name in the process list. It lets the fence survive "pkill moot".
+const processName = "pod-fence"
+
 const startWithin = 10 * time.Second
 
 // Main runs the fence process and returns its exit status.
 func Main(dir string) int {
 	runtime.GOMAXPROCS(1)
-	// The fence works without these. With them it survives "pkill moot", and acts in time on a
-	// machine that is short of memory.
-	_ = os.WriteFile("/proc/self/comm", []byte("pod-fence"), 0)
-	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0)
-	_ = unix.Mlockall(unix.MCL_CURRENT | unix.MCL_ONFAULT)
+	protect()
 	var m machine
 	f := fence{kill: Cgroup.Kill, feed: m.feed, reboot: m.reboot}
 	for {
-		lock, err := os.OpenFile(filepath.Join(dir, lockFile), os.O_RDWR|os.O_CREATE, 0o600)
-		if err != nil {
-			return 1
-		}
-		switch err := unix.FcntlFlock(lock.Fd(), unix.F_OFD_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}); {
-		case errors.Is(err, unix.EAGAIN):
-			return 0 // another fence runs
+		replaced := false
+		lock, err := takeOver(dir, func() {
+			replaced = true
+			_, _ = f.step(dir, Now()) // run reports what keeps failing
+		})
+		switch {
+		case errors.Is(err, errRunning):
+			return 0
 		case err != nil:
 			return 1
+		case replaced: // the old fence may have left the watchdog on, and only its owner can turn it off
+			_ = m.feed(f.state.Reset.Device())
 		}
+		ctx, cancel := context.WithCancel(context.Background())
+		var serving sync.WaitGroup
+		serving.Go(func() { servePings(ctx, dir, nil) })
 		f.run(dir)
+		cancel()
+		serving.Wait()
 		_ = lock.Close()
 		// The daemon may have added a pod and seen the lock just before it was released.
-		if !listsPods(dir) {
+		if !needed(dir) {
 			return 0
 		}
 	}
 }
 
-func listsPods(dir string) bool {
+// protect lets the fence act in time on a machine that is short of memory or CPU. The fence also
+// works if these calls fail.
+func protect() {
+	_ = os.WriteFile("/proc/self/comm", []byte(processName), 0)
+	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0)
+	_ = unix.Mlockall(unix.MCL_CURRENT | unix.MCL_FUTURE | unix.MCL_ONFAULT)
+	for range 2 { // new threads inherit the priority, but one may have started during the first pass
+		threads, _ := os.ReadDir("/proc/self/task")
+		for _, thread := range threads {
+			if id, err := strconv.Atoi(thread.Name()); err == nil {
+				_ = unix.Setpriority(unix.PRIO_PROCESS, id, -20)
+			}
+		}
+	}
+}
+
+// needed reports whether the fence has pods to watch or pings to answer.
+func needed(dir string) bool {
 	s, _ := read(dir) // an unreadable state lists no pods
-	return len(s.Pods) > 0
+	return len(s.Pods) > 0 || answersPings(dir)
 }
 
 // Running reports whether there is a fence for the directory.
 func Running(dir string) bool {
-	lock, err := os.Open(filepath.Join(dir, lockFile))
-	if err != nil {
-		return false
-	}
-	defer func() { _ = lock.Close() }()
-	probe := unix.Flock_t{Type: unix.F_RDLCK}
-	return unix.FcntlFlock(lock.Fd(), unix.F_OFD_GETLK, &probe) == nil && probe.Type != unix.F_UNLCK
+	_, held := heldLock(dir)
+	return held
 }
 
-// Ensure starts the binary at program as the fence, unless a fence is running. Call it after
-// [Save]. It returns when the fence runs or has found no pod to watch, and fails after
-// [startWithin].
+// Ensure starts the binary at program as the fence, unless it is running. A fence of another binary
+// is replaced. Call it after [Save] or [AnswerPings]. It returns when the fence runs or has found
+// nothing to do, and fails after [startWithin].
 func Ensure(ctx context.Context, program, dir string) error {
-	if Running(dir) {
+	if runs(program, dir) {
 		return nil
 	}
 	if err := start(ctx, program, dir); err != nil {
@@ -101,13 +122,13 @@ func start(ctx context.Context, program, dir string) (err error) {
 			ended.Store(true)
 		}
 	}()
-	return await(ctx, func() bool { return Running(dir) || ended.Load() && !listsPods(dir) })
+	return await(ctx, func() bool { return runs(program, dir) || ended.Load() && !needed(dir) })
 }
 
 // Stop ends the fence, which first turns off its watchdog, and deletes the state. The pods must be
 // gone, because nothing fences them afterwards.
 func Stop(ctx context.Context, dir string) (err error) {
-	if Running(dir) {
+	if err = StopPings(dir); err == nil && Running(dir) {
 		if err = Save(dir, State{}); err == nil {
 			err = await(ctx, func() bool { return !Running(dir) })
 		}

@@ -2,8 +2,11 @@
 //
 // The fence is a small separate process, so it works when the daemon hangs or is gone. The daemon
 // writes a [State] to a directory that a reboot clears. The fence only reads it, so neither ever
-// waits for the other. The fence kills by cgroup and needs no container runtime. It exits when no
-// pod is listed. If the file is damaged or deleted, it uses the last state that it read.
+// waits for the other. The fence kills by cgroup and needs no container runtime. If the file is
+// damaged or deleted, it uses the last state that it read.
+//
+// The fence also answers other members' pings, which shows them that the machine is running; see
+// [AnswerPings]. It exits when it has neither pods nor pings to attend to.
 //
 // A fence outlives upgrades of the daemon, so fields of State may be added but never changed.
 package fence
