@@ -219,7 +219,7 @@ func (l *link) learnBeat(b beat, now time.Time) (offset time.Duration, news bool
 	}
 	if rtt := time.Duration(now.UnixNano() - b.Probe); b.Probe != 0 && rtt >= 0 && rtt < streamSilence {
 		before := clocksApart(l.offset)
-		l.roundTrip = rtt
+		l.lastTrip, l.roundTrip = l.roundTrip, rtt
 		l.offset = time.Duration(b.Now - b.Probe - int64(rtt)/2)
 		news = clocksApart(l.offset) && !before
 	}

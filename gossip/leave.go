@@ -154,7 +154,7 @@ func (a *Agent) Remove(ctx context.Context, name string) error {
 // answers reports whether a member answers one of a few calls.
 func (a *Agent) answers(ctx context.Context, r *running, m Member) bool {
 	for range removeCalls {
-		callCtx, cancel := context.WithTimeout(ctx, verifyWithin)
+		callCtx, cancel := context.WithTimeout(ctx, verifyWithin+a.link(m.Name).slack())
 		_, err := a.askAt(callCtx, r, m.Addr, m.Name)
 		cancel()
 		if err == nil {

@@ -25,12 +25,15 @@ type link struct {
 	contact   time.Time
 	err       string
 	roundTrip time.Duration
+	lastTrip  time.Duration // the measurement before roundTrip
 	offset    time.Duration // the peer's clock minus ours
 	said      seniority     // as reported by the peer
 	saidAt    time.Time
 
 	// The stream on which the peer tails this node.
 	followers int
+
+	pingsLost bool // its daemon is alive, but its fence does not answer
 
 	vector   crdt.Vector // the peer's last known version vector
 	digest   string      // of the peer's content
@@ -182,6 +185,26 @@ func (l *link) Pause(p bool) {
 	l.mu.Unlock()
 }
 
+func (l *link) setPingsLost(lost bool) {
+	l.mu.Lock()
+	l.pingsLost = lost
+	l.mu.Unlock()
+}
+
+// slack returns how much longer than usual this node waits for the peer. A call takes three round
+// trips, and a lost segment costs more than one.
+func (l *link) slack() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.slackLocked()
+}
+
+func (l *link) slackLocked() time.Duration {
+	const trips, most = 4, 4 * time.Second
+	// One slow answer is no slow link.
+	return min(trips*min(l.roundTrip, l.lastTrip), most).Truncate(checkEvery)
+}
+
 // look returns the stream's evidence about the peer. elapsed is the time since the last check.
 // Silence counts only while this node runs, so a node that was paused does not blame its peers.
 func (l *link) look(elapsed time.Duration) evidence {
@@ -195,7 +218,7 @@ func (l *link) look(elapsed time.Duration) evidence {
 	if !l.wanted || l.heard == 0 {
 		return evidence{}
 	}
-	return evidence{known: l.connected || l.broken, broken: l.broken, silent: l.silent}
+	return evidence{known: l.connected || l.broken, broken: l.broken, silent: l.silent, slack: l.slackLocked()}
 }
 
 // evidence is what a replication stream shows about a peer's liveness.
@@ -203,5 +226,6 @@ type evidence struct {
 	known  bool // there is, or just was, a stream
 	broken bool // it was reset, or the peer cannot be reached
 	silent time.Duration
-	gone   bool // a direct call has shown that the peer is dead, whatever the stream shows
+	slack  time.Duration // see [link.slack]
+	gone   bool          // a direct call has shown that the peer is dead, whatever the stream shows
 }

@@ -22,6 +22,7 @@ func (a *Agent) watchMembers(ctx context.Context, r *running) error {
 	w := membersLoop{
 		agent: a, run: r, follows: make(map[string]*following), memberRecords: map[string]MemberRecord{}, evidence: map[string]evidence{},
 		calls: make(map[string]*verification), callResults: make(chan callResult),
+		machines: make(map[string]*machine), pongs: make(chan pong, 256),
 	}
 	a.stale.Store(true)
 	tick := time.NewTicker(checkEvery)
@@ -44,6 +45,10 @@ func (a *Agent) watchMembers(ctx context.Context, r *running) error {
 		case v := <-w.callResults:
 			w.recordCallResult(v, time.Now())
 			w.recheck = true
+		case p := <-w.pongs:
+			if m := w.machines[p.name]; m != nil {
+				m.hear(p)
+			}
 		case done := <-a.refreshes:
 			a.stale.Store(true)
 			w.readAt, w.rest = time.Time{}, time.Time{}
@@ -81,6 +86,8 @@ type membersLoop struct {
 	callResults   chan callResult
 	recheck       bool          // the result of a call has arrived
 	allSilent     time.Duration // how long all tailed peers had been silent at the last check
+	machines      map[string]*machine
+	pongs         chan pong // answers are dropped if it is full
 	follows       map[string]*following
 	peerSelector  peerSelector
 	wg            sync.WaitGroup
@@ -108,6 +115,9 @@ func (w *membersLoop) step(ctx context.Context, now time.Time, elapsed time.Dura
 		w.recheck, dirty = false, true
 	}
 	if w.collectEvidence(elapsed) || !w.until.IsZero() && !now.Before(w.until) {
+		dirty = true
+	}
+	if w.watchMachines(now, elapsed) {
 		dirty = true
 	}
 	for _, c := range w.calls {
@@ -152,7 +162,7 @@ func (w *membersLoop) collectEvidence(elapsed time.Duration) bool {
 	for name, f := range w.follows {
 		e := f.link.look(elapsed)
 		old := w.evidence[name]
-		if e.known != old.known || e.broken != old.broken || limits.reached(e.silent) != limits.reached(old.silent) {
+		if e.known != old.known || e.broken != old.broken || limits.reached(e) != limits.reached(old) {
 			changed = true
 		}
 		fresh[name] = e
@@ -186,7 +196,7 @@ func (w *membersLoop) compute(now time.Time, unconfirmed, gone []string) {
 		heard[name] = e
 	}
 	a.mu.Lock()
-	v := view{now: now, self: a.self(now), peers: w.peers, memberRecords: w.memberRecords, evidence: heard, before: a.members, limits: a.limits()}
+	v := view{now: now, self: a.self(now), peers: w.peers, memberRecords: w.memberRecords, evidence: heard, machines: w.machines, before: a.members, limits: a.limits()}
 	members := v.members()
 	changed := !maps.Equal(members, a.members)
 	for name, m := range members {
@@ -244,7 +254,7 @@ func (w *membersLoop) follow(ctx context.Context, now time.Time) {
 	limits := a.limits()
 	for name, p := range w.peers {
 		e := w.evidence[name]
-		if p.serfStatus == serfAlive || p.serfStatus == serfFailed && e.known && (!e.broken || e.silent < limits.called) {
+		if p.serfStatus == serfAlive || p.serfStatus == serfFailed && e.known && (!e.broken || e.silent < limits.called+e.slack) {
 			live[name] = true
 		}
 	}

@@ -190,7 +190,7 @@ func (a *Agent) rejoinAddresses() map[netip.AddrPort]string {
 	}
 	for _, m := range a.members {
 		// A live member that serf reports as failed must learn of that to refute it.
-		if m.Addr.IsValid() && (m.State == StateDead || m.State == StateRestarting || m.State == StateSuspect && a.failed[m.Name]) {
+		if m.Addr.IsValid() && (m.State == StateDead || m.State == StateStalled || m.State == StateRestarting || m.State == StateSuspect && a.failed[m.Name]) {
 			out[m.Addr] = m.Name
 		}
 	}

@@ -44,6 +44,7 @@ type MemberStatus struct {
 	RoundTrip   time.Duration `json:"roundTripNs,omitempty"`
 	ClockOffset time.Duration `json:"clockOffsetNs,omitempty"` // its clock minus this node's
 	OffsetBound time.Duration `json:"offsetBoundNs,omitempty"` // how far the offset may be wrong
+	NoPings     bool          `json:"noPings,omitempty"`       // its daemon answers, but its fence does not
 	Error       string        `json:"error,omitempty"`         // why this node is not tailing the member
 }
 
@@ -117,7 +118,7 @@ func (l *link) report(s *MemberStatus, own crdt.Vector, digest string) {
 	s.Behind, s.Ahead = exchange.Distance(own, l.vector), exchange.Distance(l.vector, own)
 	s.Follows, s.Followed = l.connected, l.followers > 0
 	s.LastContact, s.Error = l.contact, l.err
-	s.Digest = l.digest
+	s.Digest, s.NoPings = l.digest, l.pingsLost && s.State == StateAlive
 	s.Differs = l.digest != "" && l.digest != digest && maps.Equal(l.digestOf, own)
 	s.RoundTrip, s.ClockOffset, s.OffsetBound = l.roundTrip, l.offset, l.roundTrip/2
 }

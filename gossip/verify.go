@@ -53,15 +53,15 @@ func (w *membersLoop) suspicious(name string, now time.Time) bool {
 	if !e.known {
 		return p.serfStatus == serfFailed || w.allSilent >= w.agent.limits().suspect
 	}
-	return e.broken || e.silent >= w.agent.limits().suspect
+	return e.broken || e.silent >= w.agent.limits().suspect+e.slack
 }
 
-// allSilentFor returns how long all tailed members have been silent.
+// allSilentFor returns how long all tailed members have been silent, beyond their links' slack.
 func (w *membersLoop) allSilentFor() time.Duration {
 	least := time.Duration(-1)
 	for name, p := range w.peers {
-		if e := w.evidence[name]; e.known && p.serfStatus == serfAlive && (least < 0 || e.silent < least) {
-			least = e.silent
+		if e := w.evidence[name]; e.known && p.serfStatus == serfAlive && (least < 0 || e.silent-e.slack < least) {
+			least = max(0, e.silent-e.slack)
 		}
 	}
 	return max(0, least)
@@ -84,7 +84,7 @@ func (w *membersLoop) verify(ctx context.Context, now time.Time) (unconfirmed, g
 		if !w.suspicious(name, now) {
 			continue
 		}
-		if p.serfStatus == serfFailed && held[name].State == StateDead {
+		if p.serfStatus == serfFailed && (held[name].State == StateDead || held[name].State == StateStalled) {
 			delete(w.calls, name)
 			gone = append(gone, name)
 			continue
@@ -106,7 +106,7 @@ func (w *membersLoop) verify(ctx context.Context, now time.Time) (unconfirmed, g
 			if w.allSilent >= limits.dead && c.called && !c.answered {
 				gone = append(gone, name)
 			}
-		case c.called && !c.answered && (!w.evidence[name].known || w.evidence[name].silent >= limits.called):
+		case c.called && !c.answered && (!w.evidence[name].known || w.evidence[name].silent >= limits.called+w.evidence[name].slack):
 			gone = append(gone, name)
 		case !c.called || c.answered:
 			unconfirmed = append(unconfirmed, name)
@@ -117,7 +117,7 @@ func (w *membersLoop) verify(ctx context.Context, now time.Time) (unconfirmed, g
 
 func (w *membersLoop) call(ctx context.Context, p peer, c *verification) {
 	w.wg.Go(func() {
-		callCtx, cancel := context.WithTimeout(ctx, verifyWithin)
+		callCtx, cancel := context.WithTimeout(ctx, verifyWithin+w.agent.link(p.name).slack())
 		defer cancel()
 		_, err := w.agent.askAt(callCtx, w.run, p.addr, p.name)
 		select {

@@ -32,11 +32,16 @@ type thresholds struct {
 	suspect, called, dead time.Duration
 }
 
-// reached returns how many thresholds a silence has reached.
-func (t thresholds) reached(silent time.Duration) int {
+// plus returns the thresholds for a slow link; see [link.slack].
+func (t thresholds) plus(slack time.Duration) thresholds {
+	return thresholds{suspect: t.suspect + slack, called: t.called + slack, dead: t.dead + slack}
+}
+
+// reached returns how many thresholds a stream's silence has reached.
+func (t thresholds) reached(e evidence) int {
 	n := 0
 	for _, limit := range []time.Duration{t.suspect, t.called, t.dead} {
-		if silent >= limit {
+		if e.silent >= limit+e.slack {
 			n++
 		}
 	}
@@ -48,6 +53,7 @@ func (t thresholds) reached(silent time.Duration) int {
 // only suspect while its stream was active a moment ago, because serf's datagrams may be lost where
 // a stream works.
 func state(p peer, e evidence, now time.Time, t thresholds) State {
+	t = t.plus(e.slack)
 	switch {
 	case p.serfStatus == serfUnknown:
 		return StateDead
@@ -75,6 +81,7 @@ type view struct {
 	peers         map[string]peer
 	memberRecords map[string]MemberRecord
 	evidence      map[string]evidence
+	machines      map[string]*machine
 	before        map[string]Member // as last computed
 	limits        thresholds
 }
@@ -111,6 +118,11 @@ func (v view) members() map[string]Member {
 	out[v.self.Name] = v.self
 	for name, m := range out {
 		b, known := v.before[name]
+		var verdict verdict
+		if machine := v.machines[name]; machine != nil {
+			verdict = machine.verdict
+		}
+		m = verdict.apply(m, b.State)
 		m.Since = v.now
 		if known && b.State == m.State && b.StartTime == m.StartTime {
 			m.Since = b.Since
@@ -138,7 +150,7 @@ func (v view) finishRestart(m, b Member) Member {
 // silentSince returns the time since which a member has been silent. b is its previous entry.
 // Silence during an announced restart does not count.
 func (v view) silentSince(m, b Member) time.Time {
-	isSilent := func(s State) bool { return s == StateSuspect || s == StateDead }
+	isSilent := func(s State) bool { return s == StateSuspect || s == StateStalled || s == StateDead }
 	switch {
 	case !isSilent(m.State):
 		return time.Time{}

@@ -3,6 +3,7 @@ package node
 import (
 	"fmt"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/mootkube/moot/gossip"
@@ -10,6 +11,20 @@ import (
 
 // aloneFor is how long all other members must be unreachable before the user is warned.
 const aloneFor = 30 * time.Second
+
+// warnNoPings returns a warning about the members whose fence this node cannot ping, or "".
+func warnNoPings(members []gossip.MemberStatus) string {
+	var names []string
+	for i := range members {
+		if members[i].NoPings {
+			names = append(names, members[i].Name)
+		}
+	}
+	if len(names) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("the fence on %s does not answer pings, so a stalled daemon there counts as a dead machine; allow UDP to and from the member port, and see the log there", strings.Join(names, ", "))
+}
 
 // adviceAlone returns advice for the user if this node, at the given address, reaches no other
 // member, and "" otherwise. If all members have new addresses, for example after a move or a new
@@ -19,7 +34,7 @@ func adviceAlone(members []gossip.Member, at netip.AddrPort, now time.Time) stri
 	for _, m := range members {
 		switch {
 		case m.Self || m.State == gossip.StateLeft:
-		case m.Live() || now.Sub(m.Since) < aloneFor:
+		case m.Live() || m.State == gossip.StateStalled || now.Sub(m.Since) < aloneFor:
 			return ""
 		default:
 			missing++

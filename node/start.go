@@ -95,7 +95,7 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 		s.RunOnce = new(oncePods.Status())
 		s.Warnings = slices.Concat(s.Warnings, s.RunOnce.Warnings)
 		s.Warnings = append(s.Warnings, warnExpiring(n.cfg.pkiDir(), s.Started, time.Now())...)
-		for _, w := range []string{warnOlder(members), n.warnKubernetes(served, m), warnPolicies()} {
+		for _, w := range []string{warnOlder(members), warnNoPings(s.Members), n.warnKubernetes(served, m), warnPolicies()} {
 			if w != "" {
 				s.Warnings = append(s.Warnings, w)
 			}

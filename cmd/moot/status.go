@@ -139,8 +139,8 @@ func printCluster(s node.Status) {
 func lostPods(s node.Status, now time.Time) (lines []string) {
 	if s.Leading == nil {
 		for i := range s.Members {
-			if s.Members[i].State == "dead" && s.Leader != "" {
-				return []string{"some members are dead: moot status on " + s.Leader + ", the leader, shows what happens to their pods"}
+			if state := s.Members[i].State; (state == "dead" || state == "stalled") && s.Leader != "" {
+				return []string{"some members are " + string(state) + ": moot status on " + s.Leader + ", the leader, shows what happens to their pods"}
 			}
 		}
 		return nil

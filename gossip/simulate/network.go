@@ -31,6 +31,7 @@ type Network struct {
 	loss       float64 // see Lose
 	rand       *rand.Rand
 	ports      map[netip.AddrPort]*port
+	fences     map[netip.AddrPort]*fence
 	conns      map[*conn]struct{}
 	side       map[netip.Addr]int     // each node's side of the partition
 	poweredOff map[netip.Addr]bool    // nodes without power: they neither send nor answer
@@ -43,6 +44,7 @@ func NewNetwork(seed uint64) *Network {
 		Latency: 200 * time.Microsecond, Jitter: 200 * time.Microsecond,
 		rand:       rand.New(rand.NewPCG(seed, 1)), //nolint:gosec // chances are to be repeatable
 		ports:      make(map[netip.AddrPort]*port),
+		fences:     make(map[netip.AddrPort]*fence),
 		conns:      make(map[*conn]struct{}),
 		side:       make(map[netip.Addr]int),
 		poweredOff: make(map[netip.Addr]bool),
@@ -249,27 +251,37 @@ func (n *Network) Lose(share float64) {
 }
 
 func (p *port) WritePacket(b []byte, to netip.AddrPort) error {
-	n := p.net
 	p.packetBytes.Add(uint64(len(b)))
-	if n.apart(p.addr.Addr(), to.Addr()) {
-		return nil
+	p.net.send(b, p.addr, to)
+	return nil
+}
+
+func (n *Network) send(b []byte, from, to netip.AddrPort) {
+	if n.apart(from.Addr(), to.Addr()) {
+		return
 	}
 	n.mu.Lock()
 	lost := n.loss > 0 && n.rand.Float64() < n.loss
 	delay := n.delayLocked()
 	far, ok := n.ports[to]
+	fence := n.fences[to]
 	n.mu.Unlock()
-	if lost || !ok {
-		return nil
+	if lost || !ok && fence == nil {
+		return
 	}
-	k := packet{b: append([]byte(nil), b...), from: p.addr}
+	k := packet{b: append([]byte(nil), b...), from: from}
 	time.AfterFunc(delay, func() {
+		if reply := fence.answer(k); reply != nil {
+			n.send(reply, to, from)
+		}
+		if !ok {
+			return
+		}
 		select {
 		case far.packets <- k:
 		default: // as a full socket buffer does
 		}
 	})
-	return nil
 }
 
 func (p *port) Refused() gossip.RefuseCounts { return gossip.RefuseCounts{} }
