@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"path/filepath"
 	"sync"
@@ -92,6 +93,7 @@ func (d *addressHealth) follow(ctx context.Context) {
 	defer cancel()
 	for {
 		members := unreachableMembers(d.agent.Members())
+		maps.DeleteFunc(members, func(_ string, r proxy.Reachability) bool { return r == proxy.Stalled }) // its pods answer
 		d.members.Store(&members)
 		select {
 		case <-changed:

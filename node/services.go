@@ -100,6 +100,8 @@ func (n *Node) announceComponent(keys *pki.Bundle, agent *gossip.Agent) (compone
 	}}, nil
 }
 
+// announcersOf counts only members that are alive. A stalled machine still forwards packets, but its
+// daemon answers no ARP requests, and any other node can forward them too.
 func announcersOf(members []gossip.Member) []announce.Member {
 	out := make([]announce.Member, 0, len(members))
 	for _, m := range members {
@@ -110,14 +112,16 @@ func announcersOf(members []gossip.Member) []announce.Member {
 	return out
 }
 
-// unreachableMembers returns the members that are suspect, dead or have left. Their pods should get
-// no traffic.
+// unreachableMembers returns the members that do not answer or have left. Of those whose machine
+// answers, only the daemon should get no traffic.
 func unreachableMembers(members []gossip.Member) map[string]proxy.Reachability {
 	out := map[string]proxy.Reachability{}
 	for _, m := range members {
 		switch {
 		case m.Self:
-		case m.State == gossip.StateSuspect:
+		case m.Reachable:
+			out[m.Name] = proxy.Stalled
+		case m.State == gossip.StateSuspect, m.State == gossip.StateStalled:
 			out[m.Name] = proxy.Suspect
 		case slices.Contains([]gossip.State{gossip.StateDead, gossip.StateLeft}, m.State):
 			out[m.Name] = proxy.Dead
@@ -126,13 +130,13 @@ func unreachableMembers(members []gossip.Member) map[string]proxy.Reachability {
 	return out
 }
 
-// deadAPIs returns the API addresses of members that this daemon saw die, except addresses that a
+// deadAPIs returns the API addresses of members that this daemon saw stall or die, except addresses that a
 // live member uses.
 func deadAPIs(members []gossip.Member) []netip.AddrPort {
 	var out []netip.AddrPort
 	alive := apiServers(members)
 	for _, m := range members {
-		if m.State == gossip.StateDead && !m.Unheard && m.API.IsValid() && !slices.Contains(alive, m.API) {
+		if (m.State == gossip.StateDead || m.State == gossip.StateStalled) && !m.Unheard && m.API.IsValid() && !slices.Contains(alive, m.API) {
 			out = append(out, m.API)
 		}
 	}

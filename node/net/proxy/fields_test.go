@@ -41,7 +41,7 @@ func TestFiltersKeepEveryField(t *testing.T) {
 
 	filter := newReachabilityFilter(nil, nil)
 	filter.setUnreachable(map[string]Reachability{nodeOf(&slice.Endpoints[0]): Dead})
-	got := filter.without(slice, Dead)
+	got := filter.filterLocked(&sliceGroup{}, slice, 0)
 	got.Endpoints[0].Conditions.Ready, got.Endpoints[0].Conditions.Serving = new(true), new(true)
 	check("reachabilityFilter", got, slice)
 }

@@ -87,10 +87,10 @@ type Config struct {
 	XDP         bool                           // forward external traffic in the network driver
 	Overlay     []string                       // interfaces of the pod network between nodes
 	NodeLocal   []balance.NodeLocalService     // node-local Services, which this daemon serves itself
-	Unreachable func() map[string]Reachability // returns the suspect and dead nodes, by name
+	Unreachable func() map[string]Reachability // returns the stalled, suspect and dead nodes, by name
 	Changed     <-chan struct{}                // signals that this result may have changed
 
-	// DeadAPIs lists the API servers of dead members. Clients that were sent to one while this
+	// DeadAPIs lists the API servers of stalled and dead members. Clients that were sent to one while this
 	// daemon restarted are disconnected. They need a separate list because their endpoints have no
 	// node name.
 	DeadAPIs func() []netip.AddrPort
@@ -186,7 +186,12 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 	}
 	defer plane.close()
 	removeOther(ctx, p.cfg, serving.Mode)
-	provider := newReachabilityFilter(plane, plane.lost)
+	var nodeLocal []types.NamespacedName
+	for i := range p.cfg.NodeLocal {
+		nodeLocal = append(nodeLocal, p.cfg.NodeLocal[i].Service)
+	}
+	provider := newReachabilityFilter(plane, plane.lost, nodeLocal...)
+	defer provider.stop()
 	synced := newSyncWatch(func() {
 		if ready != nil {
 			go func() { // the plane may need a pass of its loop first

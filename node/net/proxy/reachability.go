@@ -1,10 +1,12 @@
 package proxy
 
 import (
+	"iter"
 	"maps"
 	"net/netip"
 	"slices"
 	"sync"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -17,8 +19,14 @@ type Reachability int
 
 // The states, in order of severity.
 const (
-	Suspect Reachability = iota + 1 // does not answer, but may be back soon
+	Stalled Reachability = iota + 1 // its pods answer, but its daemon does not
+	Suspect                         // does not answer, but may be back soon
 	Dead
+)
+
+const (
+	mergeWithin = 10 * time.Second // after a node has returned
+	holdFor     = 5 * time.Second  // for the leader to repair a merged slice
 )
 
 // reachabilityFilter is a proxy.Provider that removes the pods of unreachable nodes from Services
@@ -26,21 +34,41 @@ const (
 // EndpointSlices, but that takes time, and a partition may separate this node from the leader. The
 // filter forwards copies of the slices in which these endpoints are not ready.
 //
-// If a Service has endpoints only on suspect nodes, they stay: it is more likely that this node is
-// wrong than that all others failed at once.
+// It removes only endpoints that are less reachable than others, so a Service keeps its last ones.
+// They may be back soon, and the clients have nowhere else to go.
 //
-// Established connections to a suspect node stay open, because it may be back soon. Connections
-// that are still opening would hang, so they are aborted if the Service has other endpoints, and
-// the client can retry. All connections to a dead node are closed.
+// Established connections to a suspect node stay open. Connections that are still opening would
+// hang, so they are aborted if the Service has other endpoints, and the client can retry. All
+// connections to a dead node are closed once the Service has other endpoints.
+//
+// When a partition heals, the other side's slices arrive, in which this side's pods are not ready.
+// So around a partition the filter holds on to a Service's last endpoints for up to [holdFor].
 type reachabilityFilter struct {
 	proxy.Provider
-	// lost receives the endpoints on dead nodes, and those on suspect nodes if the Service has
-	// others. It is called after the provider was updated, and must not block.
-	lost func([]lostEndpoint)
+	// lost receives the endpoints whose connections must end. It is called after the provider was
+	// updated, and must not block.
+	lost      func([]lostEndpoint)
+	nodeLocal []types.NamespacedName // Services whose endpoints are daemons
 
 	mu          sync.Mutex
 	unreachable map[string]Reachability // by node
-	slices      map[types.NamespacedName]map[string]*trackedSlice
+	cutOff      int                     // nodes that are suspect or dead
+	returned    time.Time               // when one of them last came back
+	groups      map[groupKey]*sliceGroup
+}
+
+// groupKey names the slices of a Service in one address family.
+type groupKey struct {
+	service types.NamespacedName
+	family  discoveryv1.AddressType
+}
+
+type sliceGroup struct {
+	slices    map[string]*trackedSlice
+	nodeLocal bool
+	doomed    map[string][]lostEndpoint // by dead node: endpoints whose connections are still open
+	held      map[string]bool           // addresses that count as ready until release fires
+	release   *time.Timer
 }
 
 // lostEndpoint is one address of a pod on an unreachable node.
@@ -55,49 +83,77 @@ type trackedSlice struct {
 	received, forwarded *discoveryv1.EndpointSlice
 }
 
-func newReachabilityFilter(to proxy.Provider, lost func([]lostEndpoint)) *reachabilityFilter {
-	return &reachabilityFilter{Provider: to, lost: lost, slices: map[types.NamespacedName]map[string]*trackedSlice{}}
+func newReachabilityFilter(to proxy.Provider, lost func([]lostEndpoint), nodeLocal ...types.NamespacedName) *reachabilityFilter {
+	return &reachabilityFilter{Provider: to, lost: lost, nodeLocal: nodeLocal, groups: map[groupKey]*sliceGroup{}}
 }
 
-// setUnreachable replaces the set of suspect and dead nodes.
+// stop cancels the timers. Call it after the last update.
+func (w *reachabilityFilter) stop() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, g := range w.groups {
+		g.endHold()
+	}
+}
+
+// of returns the state of a group's endpoints on a node that is in state r.
+func (g *sliceGroup) of(r Reachability) Reachability {
+	switch {
+	case r != Stalled:
+		return r
+	case g.nodeLocal:
+		return Dead
+	}
+	return 0
+}
+
+// setUnreachable replaces the set of stalled, suspect and dead nodes.
 func (w *reachabilityFilter) setUnreachable(now map[string]Reachability) {
 	w.mu.Lock()
-	changed, dead := map[string]bool{}, map[string]bool{}
-	for node, d := range now {
-		if w.unreachable[node] != d {
-			changed[node] = true
-			dead[node] = d == Dead
-		}
-	}
-	for node := range w.unreachable {
-		if now[node] == 0 {
-			changed[node] = true
-		}
-	}
-	if len(changed) == 0 {
-		w.mu.Unlock()
+	defer w.mu.Unlock()
+	before := w.unreachable
+	if maps.Equal(before, now) {
 		return
 	}
-	w.unreachable = maps.Clone(now)
-	var gone []lostEndpoint
-	for service, slices := range w.slices {
+	w.unreachable, w.cutOff = maps.Clone(now), 0
+	for _, r := range now {
+		if r >= Suspect {
+			w.cutOff++
+		}
+	}
+	for node, r := range before {
+		if r >= Suspect && now[node] < Suspect {
+			w.returned = time.Now()
+		}
+	}
+	for _, g := range w.groups {
+		maps.DeleteFunc(g.doomed, func(node string, _ []lostEndpoint) bool { return g.of(now[node]) != Dead })
 		concerned := false
-		for _, h := range slices {
-			for i := range h.received.Endpoints {
-				node := nodeOf(&h.received.Endpoints[i])
-				concerned = concerned || changed[node]
-				if dead[node] {
-					gone = append(gone, addresses(h.received, &h.received.Endpoints[i], false)...)
-				}
+		for s, e := range g.endpoints() {
+			node := nodeOf(e)
+			if g.of(before[node]) == g.of(now[node]) {
+				continue
+			}
+			if concerned = true; g.of(now[node]) == Dead {
+				g.doomed[node] = append(g.doomed[node], addresses(s, e, false)...)
 			}
 		}
 		if concerned {
-			w.forwardLocked(service)
+			w.updateLocked(g)
 		}
 	}
-	w.mu.Unlock()
-	if len(gone) > 0 && w.lost != nil {
-		w.lost(gone)
+}
+
+// endpoints returns the endpoints as received, each with its slice.
+func (g *sliceGroup) endpoints() iter.Seq2[*discoveryv1.EndpointSlice, *discoveryv1.Endpoint] {
+	return func(yield func(*discoveryv1.EndpointSlice, *discoveryv1.Endpoint) bool) {
+		for _, h := range g.slices {
+			for i := range h.received.Endpoints {
+				if !yield(h.received, &h.received.Endpoints[i]) {
+					return
+				}
+			}
+		}
 	}
 }
 
@@ -106,7 +162,7 @@ func (w *reachabilityFilter) OnEndpointSliceAdd(s *discoveryv1.EndpointSlice) { 
 
 // OnEndpointSliceUpdate is part of proxy.Provider.
 func (w *reachabilityFilter) OnEndpointSliceUpdate(before, s *discoveryv1.EndpointSlice) {
-	if before != nil && serviceOf(before) != serviceOf(s) {
+	if before != nil && groupOf(before) != groupOf(s) {
 		w.OnEndpointSliceDelete(before)
 	}
 	w.take(s)
@@ -116,120 +172,187 @@ func (w *reachabilityFilter) OnEndpointSliceUpdate(before, s *discoveryv1.Endpoi
 func (w *reachabilityFilter) OnEndpointSliceDelete(s *discoveryv1.EndpointSlice) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	service := serviceOf(s)
-	slices := w.slices[service]
-	if h := slices[s.Name]; h != nil && h.forwarded != nil {
-		w.Provider.OnEndpointSliceDelete(h.forwarded)
-	}
-	delete(slices, s.Name)
-	if len(slices) == 0 {
-		delete(w.slices, service)
+	g := w.groups[groupOf(s)]
+	if g == nil || g.slices[s.Name] == nil {
 		return
 	}
-	w.forwardLocked(service) // the remaining endpoints may all be suspect
+	w.Provider.OnEndpointSliceDelete(g.slices[s.Name].forwarded)
+	delete(g.slices, s.Name)
+	if len(g.slices) > 0 {
+		w.updateLocked(g) // the remaining endpoints may all be suspect
+		return
+	}
+	g.endHold()
+	delete(w.groups, groupOf(s))
+	w.report(g.takeDoomed())
 }
 
 func (w *reachabilityFilter) take(s *discoveryv1.EndpointSlice) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	service := serviceOf(s)
-	slices := w.slices[service]
-	if slices == nil {
-		slices = map[string]*trackedSlice{}
-		w.slices[service] = slices
+	key := groupOf(s)
+	g := w.groups[key]
+	if g == nil {
+		g = &sliceGroup{slices: map[string]*trackedSlice{}, doomed: map[string][]lostEndpoint{}, nodeLocal: slices.Contains(w.nodeLocal, key.service)}
+		w.groups[key] = g
 	}
-	if h := slices[s.Name]; h != nil {
+	if h := g.slices[s.Name]; h != nil {
 		h.received = s
 	} else {
-		slices[s.Name] = &trackedSlice{received: s}
+		g.slices[s.Name] = &trackedSlice{received: s}
 	}
-	w.forwardLocked(service)
+	w.updateLocked(g)
 }
 
-// forwardLocked sends the provider those slices of a Service that changed.
-func (w *reachabilityFilter) forwardLocked(service types.NamespacedName) {
-	slices := w.slices[service]
-	reachableFamilies := w.reachableFamilies(slices)
-	var opening []lostEndpoint
-	for _, h := range slices {
-		limit := Dead // endpoints in this state or a worse one are removed
-		if reachableFamilies[h.received.AddressType] {
-			limit = Suspect
+// updateLocked starts or ends a hold, and forwards the group.
+func (w *reachabilityFilter) updateLocked(g *sliceGroup) {
+	partitioned := w.cutOff > 0 || time.Since(w.returned) < mergeWithin
+	if best, found := w.bestLocked(g, ready); found && best == 0 {
+		g.endHold()
+	} else if partitioned && g.held == nil {
+		w.holdLocked(g)
+	}
+	w.forwardLocked(g)
+}
+
+// holdLocked holds on to the endpoints that the provider has as ready.
+func (w *reachabilityFilter) holdLocked(g *sliceGroup) {
+	held := map[string]bool{}
+	for _, h := range g.slices {
+		maps.Copy(held, readyAddresses(h.forwarded))
+	}
+	if len(held) == 0 {
+		return
+	}
+	var release *time.Timer
+	release = time.AfterFunc(holdFor, func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if g.release == release {
+			g.endHold()
+			w.forwardLocked(g)
 		}
-		next := w.without(h.received, limit)
-		switch {
-		case h.forwarded == nil:
-			h.forwarded = next
-			w.Provider.OnEndpointSliceAdd(next)
-		case next != h.forwarded:
-			before := h.forwarded
-			h.forwarded = next
-			w.Provider.OnEndpointSliceUpdate(before, next)
-			if limit == Suspect {
-				opening = append(opening, w.suspectsOf(before, h.received)...)
+	})
+	g.held, g.release = held, release
+}
+
+func (g *sliceGroup) endHold() {
+	if g.release != nil {
+		g.release.Stop()
+	}
+	g.held, g.release = nil, nil
+}
+
+// holdsLocked reports whether an endpoint counts as ready although its slice says otherwise.
+func (w *reachabilityFilter) holdsLocked(g *sliceGroup, e *discoveryv1.Endpoint) bool {
+	terminating := e.Conditions.Terminating != nil && *e.Conditions.Terminating
+	return !ready(e) && !terminating && hasAddress(e, g.held) && g.of(w.unreachable[nodeOf(e)]) == 0
+}
+
+// bestLocked returns the state of the most reachable among the usable endpoints.
+func (w *reachabilityFilter) bestLocked(g *sliceGroup, usable func(*discoveryv1.Endpoint) bool) (best Reachability, found bool) {
+	best = Dead
+	for _, e := range g.endpoints() {
+		if !usable(e) {
+			continue
+		}
+		if best, found = min(best, g.of(w.unreachable[nodeOf(e)])), true; best == 0 {
+			break
+		}
+	}
+	return best, found
+}
+
+// forwardLocked sends the provider those slices of a group that changed, and then ends the
+// connections that have a better place to go.
+func (w *reachabilityFilter) forwardLocked(g *sliceGroup) {
+	best, hasReady := w.bestLocked(g, func(e *discoveryv1.Endpoint) bool { return ready(e) || w.holdsLocked(g, e) })
+	if !hasReady { // the provider then uses pods that are shutting down
+		best, _ = w.bestLocked(g, func(e *discoveryv1.Endpoint) bool { return e.Conditions.Serving != nil && *e.Conditions.Serving })
+	}
+	var lost []lostEndpoint
+	for _, h := range g.slices {
+		before := h.forwarded
+		switch h.forwarded = w.filterLocked(g, h.received, best); {
+		case before == nil:
+			w.Provider.OnEndpointSliceAdd(h.forwarded)
+		case before != h.forwarded:
+			w.Provider.OnEndpointSliceUpdate(before, h.forwarded)
+			if hasReady && best == 0 && w.cutOff > 0 {
+				lost = append(lost, w.suspectsLocked(before, h.received)...)
 			}
 		}
 	}
-	if len(opening) > 0 && w.lost != nil {
-		w.lost(opening)
+	if hasReady && best < Dead {
+		lost = append(lost, g.takeDoomed()...)
+	}
+	w.report(lost)
+}
+
+func (g *sliceGroup) takeDoomed() []lostEndpoint {
+	defer clear(g.doomed)
+	return slices.Concat(slices.Collect(maps.Values(g.doomed))...)
+}
+
+func (w *reachabilityFilter) report(lost []lostEndpoint) {
+	if len(lost) > 0 && w.lost != nil {
+		w.lost(lost)
 	}
 }
 
-// suspectsOf returns the endpoints on suspect nodes that were ready in before. The caller holds the
-// lock.
-func (w *reachabilityFilter) suspectsOf(before, s *discoveryv1.EndpointSlice) []lostEndpoint {
-	served := map[string]bool{}
-	for i := range before.Endpoints {
-		for _, addr := range before.Endpoints[i].Addresses {
-			served[addr] = ready(&before.Endpoints[i])
-		}
-	}
+// suspectsLocked returns the endpoints of s on suspect nodes that were ready in before.
+func (w *reachabilityFilter) suspectsLocked(before, s *discoveryv1.EndpointSlice) []lostEndpoint {
+	served := readyAddresses(before)
 	var out []lostEndpoint
 	for i := range s.Endpoints {
-		if e := &s.Endpoints[i]; w.unreachable[nodeOf(e)] == Suspect && slices.ContainsFunc(e.Addresses, func(addr string) bool { return served[addr] }) {
+		if e := &s.Endpoints[i]; w.unreachable[nodeOf(e)] == Suspect && hasAddress(e, served) {
 			out = append(out, addresses(s, e, true)...)
 		}
 	}
 	return out
 }
 
-// reachableFamilies returns the address families in which a Service has a ready endpoint on a
-// reachable node. The caller holds the lock.
-func (w *reachabilityFilter) reachableFamilies(slices map[string]*trackedSlice) map[discoveryv1.AddressType]bool {
-	out := map[discoveryv1.AddressType]bool{}
-	if len(w.unreachable) == 0 {
-		return out // the result does not matter
+// filterLocked marks the endpoints that are less reachable than best as not ready, and those that
+// are held as ready. It copies the slice only if there are any.
+func (w *reachabilityFilter) filterLocked(g *sliceGroup, s *discoveryv1.EndpointSlice, best Reachability) *discoveryv1.EndpointSlice {
+	out := s
+	for i := range s.Endpoints {
+		held := w.holdsLocked(g, &s.Endpoints[i])
+		if !held && g.of(w.unreachable[nodeOf(&s.Endpoints[i])]) <= best {
+			continue
+		}
+		if out == s {
+			out = s.DeepCopy()
+		}
+		out.Endpoints[i].Conditions.Ready, out.Endpoints[i].Conditions.Serving = &held, &held
 	}
-	for _, h := range slices {
-		for i := range h.received.Endpoints {
-			e := &h.received.Endpoints[i]
-			if ready(e) && w.unreachable[nodeOf(e)] == 0 {
-				out[h.received.AddressType] = true
+	return out
+}
+
+func groupOf(s *discoveryv1.EndpointSlice) groupKey { return groupKey{serviceOf(s), s.AddressType} }
+
+func serviceOf(s *discoveryv1.EndpointSlice) types.NamespacedName {
+	return types.NamespacedName{Namespace: s.Namespace, Name: s.Labels[discoveryv1.LabelServiceName]}
+}
+
+// readyAddresses returns the addresses of a slice's ready endpoints. s may be nil.
+func readyAddresses(s *discoveryv1.EndpointSlice) map[string]bool {
+	if s == nil {
+		return nil
+	}
+	out := map[string]bool{}
+	for i := range s.Endpoints {
+		for _, addr := range s.Endpoints[i].Addresses {
+			if ready(&s.Endpoints[i]) {
+				out[addr] = true
 			}
 		}
 	}
 	return out
 }
 
-// without marks the endpoints on nodes in state limit or worse as not ready. It copies the slice
-// only if there are any.
-func (w *reachabilityFilter) without(s *discoveryv1.EndpointSlice, limit Reachability) *discoveryv1.EndpointSlice {
-	out := s
-	for i := range s.Endpoints {
-		if w.unreachable[nodeOf(&s.Endpoints[i])] < limit {
-			continue
-		}
-		if out == s {
-			out = s.DeepCopy()
-		}
-		no := false
-		out.Endpoints[i].Conditions.Ready, out.Endpoints[i].Conditions.Serving = &no, &no
-	}
-	return out
-}
-
-func serviceOf(s *discoveryv1.EndpointSlice) types.NamespacedName {
-	return types.NamespacedName{Namespace: s.Namespace, Name: s.Labels[discoveryv1.LabelServiceName]}
+func hasAddress(e *discoveryv1.Endpoint, among map[string]bool) bool {
+	return slices.ContainsFunc(e.Addresses, func(addr string) bool { return among[addr] })
 }
 
 func nodeOf(e *discoveryv1.Endpoint) string {

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
@@ -113,7 +115,7 @@ func TestReachabilityFilter(t *testing.T) {
 	w.OnEndpointSliceUpdate(nil, sliceOf("bb", "web", "n3"))
 	expect("suspects alone", "10.42.2.1")
 	w.setUnreachable(map[string]Reachability{"n2": Dead, "n3": Dead})
-	expect("the dead alone", "")
+	expect("the dead alone", "10.42.1.1 10.42.2.1")
 	w.setUnreachable(nil)
 	expect("back again", "10.42.1.1 10.42.2.1")
 	gone = nil
@@ -127,9 +129,105 @@ func TestReachabilityFilter(t *testing.T) {
 	before := sliceOf("a", "web", "n2")
 	w.OnEndpointSliceUpdate(before, sliceOf("a", "other", "n2"))
 	w.setUnreachable(map[string]Reachability{"n2": Dead})
-	expect("under another Service", "")
+	expect("under another Service", "10.42.1.1")
 	w.OnEndpointSliceDelete(sliceOf("a", "other", "n2"))
-	if len(to.slices) != 0 || len(w.slices) != 0 {
-		t.Errorf("slices left behind: %v, %v", to.slices, w.slices)
+	if len(to.slices) != 0 || len(w.groups) != 0 {
+		t.Errorf("slices left behind: %v, %v", to.slices, w.groups)
 	}
+}
+
+// filterBed is a filter with a provider that records what it is told.
+type filterBed struct {
+	*reachabilityFilter
+	t      *testing.T
+	to     *fakeProvider
+	closed []string
+}
+
+func newFilterBed(t *testing.T) *filterBed {
+	b := &filterBed{t: t, to: &fakeProvider{slices: map[string]*discoveryv1.EndpointSlice{}}}
+	b.reachabilityFilter = newReachabilityFilter(b.to, func(lost []lostEndpoint) {
+		for _, e := range lost {
+			b.closed = append(b.closed, e.addr.Addr().String())
+		}
+	}, serviceOf(sliceOf("", "dns")))
+	t.Cleanup(b.stop)
+	return b
+}
+
+// expect checks the ready addresses, and those whose connections were ended since the last call.
+func (b *filterBed) expect(what, ready, closed string) {
+	b.t.Helper()
+	if got := strings.Join(b.closed, " "); b.to.ready() != ready || got != closed {
+		b.t.Errorf("%s: ready %q and closed %q, want %q and %q", what, b.to.ready(), got, ready, closed)
+	}
+	b.closed = nil
+}
+
+func notReady(s *discoveryv1.EndpointSlice) *discoveryv1.EndpointSlice {
+	for i := range s.Endpoints {
+		s.Endpoints[i].Conditions.Ready = new(false)
+	}
+	return s
+}
+
+func TestStalledNodeLosesOnlyItsDaemonsEndpoints(t *testing.T) {
+	b := newFilterBed(t)
+	b.take(sliceOf("a", "web", "n1", "n2"))
+	b.take(sliceOf("bb", "dns", "n1", "n2"))
+	b.setUnreachable(map[string]Reachability{"n2": Stalled})
+	b.expect("stalled", "10.42.1.1 10.42.1.2 10.42.2.1", "10.42.2.2")
+}
+
+func TestConnectionsToADeadNodeWaitForAnAlternative(t *testing.T) {
+	b := newFilterBed(t)
+	b.take(sliceOf("a", "db", "n2"))
+	b.setUnreachable(map[string]Reachability{"n2": Dead})
+	b.expect("the only replica is cut off", "10.42.1.1", "")
+	b.take(notReady(sliceOf("a", "db", "n2")))
+	b.expect("the leader has noticed", "", "")
+	b.setUnreachable(nil)
+	b.take(sliceOf("a", "db", "n2"))
+	b.expect("it is back", "10.42.1.1", "")
+	b.setUnreachable(map[string]Reachability{"n2": Dead})
+	b.take(sliceOf("a", "db"))
+	b.expect("it was deleted", "", "")
+	b.take(sliceOf("bb", "db", "n1"))
+	b.expect("it was replaced", "10.42.2.1", "10.42.1.1")
+}
+
+func TestMergeDoesNotEmptyAService(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFilterBed(t)
+		pass := func(d time.Duration) { <-time.After(d); synctest.Wait() }
+		healthy := func() *discoveryv1.EndpointSlice { return sliceOf("a", "web", "n1") }
+		b.take(healthy())
+		b.take(notReady(healthy()))
+		b.expect("without a partition", "", "")
+		b.setUnreachable(map[string]Reachability{"n2": Dead})
+		b.take(notReady(healthy()))
+		b.expect("it was not ready before", "", "")
+		b.take(healthy())
+		b.take(notReady(healthy()))
+		b.expect("the merge comes first", "10.42.1.1", "")
+		b.take(healthy())
+		b.setUnreachable(nil)
+		pass(mergeWithin / 2)
+		b.take(notReady(healthy()))
+		pass(holdFor - 1)
+		b.take(notReady(healthy()))
+		b.expect("the node returns first", "10.42.1.1", "")
+		pass(1)
+		b.expect("the pod really is not ready", "", "")
+		b.take(healthy())
+		b.take(notReady(healthy()))
+		b.expect("long after the partition", "", "")
+
+		b.setUnreachable(map[string]Reachability{"n2": Dead})
+		b.take(healthy())
+		ending := notReady(healthy())
+		ending.Endpoints[0].Conditions.Terminating = new(true)
+		b.take(ending)
+		b.expect("the pod is terminating", "", "")
+	})
 }
