@@ -95,6 +95,7 @@ func TestLifeAndNothingLeft(t *testing.T) {
 	t.Run("stall", func(t *testing.T) { testStall(t, c) })
 	t.Run("pause", func(t *testing.T) { testPause(t, c) })
 	t.Run("install", func(t *testing.T) { testInstall(t, c) })
+	t.Run("shutdown", func(t *testing.T) { testShutdown(t, c) })
 	t.Run("crash", func(t *testing.T) { testCrash(t, c) })
 	t.Run("crash while paused", func(t *testing.T) {
 		if err := c.Pause(t.Context(), "n1"); err != nil {

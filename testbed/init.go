@@ -60,6 +60,8 @@ const (
 	opStop     = "stop"
 	opStall    = "stall"
 	opContinue = "continue"
+	opShutdown = "shutdown"
+	opEndAll   = "end-all"
 )
 
 // daemonStatus is the daemon's state as init sees it. It is the response to every request.
@@ -248,6 +250,10 @@ func (s *supervisor) handle(r request, logFile *os.File) error {
 	switch r.Op {
 	case opStatus:
 		return nil
+	case opShutdown:
+		return s.beginShutdown()
+	case opEndAll:
+		return endAll()
 	case opStart:
 		return s.start(r, logFile)
 	case opKill:

@@ -197,7 +197,9 @@ const (
 )
 
 // path returns the node's PATH.
-func (n *nodeState) path() string { return filepath.Join(binDir, n.Version) + ":" + machinePath }
+func (n *nodeState) path() string {
+	return shutdownBin + ":" + filepath.Join(binDir, n.Version) + ":" + machinePath
+}
 
 // env returns the node's environment. It inherits nothing, so the host's proxy or kubeconfig cannot
 // leak in.

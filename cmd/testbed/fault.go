@@ -52,6 +52,13 @@ func newContinue(o *options) *cobra.Command {
 	return onNodes(o, "continue", "Continue stalled daemons", "", (*testbed.Cluster).ContinueDaemon)
 }
 
+func newShutdown(o *options) *cobra.Command {
+	return onNodes(o, "shutdown", "Power nodes off cleanly",
+		`Power nodes off as systemd does: stop the daemon while the network is up, send
+SIGTERM to all other processes, and then cut the power.`,
+		(*testbed.Cluster).Shutdown)
+}
+
 func newCrash(o *options) *cobra.Command {
 	return onNodes(o, "crash", "Simulate a power loss on nodes",
 		`Kill every process of the nodes at once, and remove their links and /run. The
@@ -111,7 +118,7 @@ func newStart(o *options) *cobra.Command {
 	var timeout time.Duration
 	cmd := &cobra.Command{
 		Use:   "start NODE...",
-		Short: "Start nodes after kill, stop or crash, and wait until they are Ready",
+		Short: "Start nodes after kill, stop, shutdown or crash, and wait until they are Ready",
 		Args:  cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			cfg, err := o.config()

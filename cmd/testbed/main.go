@@ -65,7 +65,7 @@ without an uplink. All files are in one directory; down removes everything.`,
 	root.PersistentFlags().StringVar(&o.bin, "bin", "", "directory of the binaries under test (default: the directory of testbed)")
 	root.AddCommand(
 		newUp(o), newDown(o), newStatus(o), newExec(o), newOutside(o), newLogs(o), newDemo(o),
-		newKill(o), newStop(o), newCrash(o), newStart(o), newPause(o), newResume(o),
+		newKill(o), newStop(o), newShutdown(o), newCrash(o), newStart(o), newPause(o), newResume(o),
 		newStall(o), newContinue(o),
 		newCut(o), newLose(o), newHeal(o), newUnplug(o), newPlug(o),
 		newImage(o), newRegistry(o),
