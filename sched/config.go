@@ -56,15 +56,18 @@ type Config struct {
 	// term must be the channel's only reader.
 	Changed <-chan struct{}
 
-	// Component is nil while partition policies are not enforced. Pods that must not
-	// run twice are then left to upstream's eviction.
+	// Component is nil while partition policies are not enforced. This side then counts as
+	// primary, and pods that must not run twice are deleted after EvictionDelay.
 	Component *Component
 
-	// The eviction limit. When more than half of the members are lost at once, only pods that may
-	// run twice are replaced. The other pods wait until enough members are back or EvictionDelay
-	// has passed. "At once" means within MassFailureWindow, or within half a second per member if
-	// that is longer.
-	EvictionDelay, MassFailureWindow time.Duration
+	// EvictionDelay is how long pods stay on a node that is lost or not ready before they are
+	// deleted, unless they tolerate it for longer. Their substitutes start earlier.
+	EvictionDelay time.Duration
+	// StallGrace is how long a node whose daemon is silent stays ready.
+	StallGrace time.Duration
+	// ReturnGrace is how long a pod whose node is back may take to become ready before its
+	// substitute takes its place.
+	ReturnGrace time.Duration
 	// StartupGrace is how long the leader waits for a member that it has not seen since it started.
 	// It is also how long a member that is back may take to become healthy.
 	StartupGrace time.Duration
@@ -101,18 +104,19 @@ type Config struct {
 // DefaultConfig returns the settings that do not depend on the node.
 func DefaultConfig() Config {
 	return Config{
-		Log:               slog.New(slog.DiscardHandler),
-		API:               netip.MustParseAddrPort("127.0.0.1:6443"),
-		ClusterCIDRs:      []netip.Prefix{netip.MustParsePrefix("10.42.0.0/16")},
-		ServiceCIDRs:      []netip.Prefix{netip.MustParsePrefix("10.43.0.0/16")},
-		NodePorts:         utilnet.PortRange{Base: 30000, Size: 2768},
-		NodeGrace:         30 * time.Second,
-		EvictionDelay:     5 * time.Minute,
-		MassFailureWindow: 5 * time.Second,
-		StartupGrace:      time.Minute,
-		MaxPause:          5 * time.Second,
-		WakeGrace:         15 * time.Second,
-		StopWithin:        5 * time.Second,
+		Log:           slog.New(slog.DiscardHandler),
+		API:           netip.MustParseAddrPort("127.0.0.1:6443"),
+		ClusterCIDRs:  []netip.Prefix{netip.MustParsePrefix("10.42.0.0/16")},
+		ServiceCIDRs:  []netip.Prefix{netip.MustParsePrefix("10.43.0.0/16")},
+		NodePorts:     utilnet.PortRange{Base: 30000, Size: 2768},
+		NodeGrace:     30 * time.Second,
+		EvictionDelay: 5 * time.Minute,
+		StallGrace:    50 * time.Second,
+		ReturnGrace:   30 * time.Second,
+		StartupGrace:  time.Minute,
+		MaxPause:      5 * time.Second,
+		WakeGrace:     15 * time.Second,
+		StopWithin:    5 * time.Second,
 	}
 }
 
@@ -150,8 +154,9 @@ func (c *Config) Validate() error {
 	if c.Nodes != nil && c.Node == "" {
 		add("name of this node: missing")
 	}
-	if c.EvictionDelay < 0 || c.MassFailureWindow <= 0 || c.StartupGrace < 0 || c.WakeGrace < 0 {
-		add("eviction delay %s, mass failure window %s, startup grace %s, grace after a pause %s: must be positive", c.EvictionDelay, c.MassFailureWindow, c.StartupGrace, c.WakeGrace)
+	if c.EvictionDelay < 0 || c.StallGrace < 0 || c.ReturnGrace < 0 || c.StartupGrace < 0 || c.WakeGrace < 0 {
+		add("eviction delay %s, stall grace %s, return grace %s, startup grace %s, grace after a pause %s: must not be negative",
+			c.EvictionDelay, c.StallGrace, c.ReturnGrace, c.StartupGrace, c.WakeGrace)
 	}
 	if c.MaxPause <= 0 || c.MaxPause >= c.NodeGrace {
 		add("longest pause %s: must be positive and less than the grace of a silent node, %s", c.MaxPause, c.NodeGrace)

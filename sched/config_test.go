@@ -20,16 +20,16 @@ func TestConfigValidate(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, spoil := range map[string]func(*Config){
-		"no term":             func(c *Config) { c.Term = 0 },
-		"term too large":      func(c *Config) { c.Term = maxTerm + 1 },
-		"relative path":       func(c *Config) { c.Scheduler = "s" },
-		"no list":             func(c *Config) { c.APIServers = nil },
-		"grace":               func(c *Config) { c.NodeGrace = 0 },
-		"no name":             func(c *Config) { c.Nodes = func() []NodeHealth { return nil } },
-		"mass failure window": func(c *Config) { c.MassFailureWindow = 0 },
-		"pause":               func(c *Config) { c.MaxPause = c.NodeGrace },
-		"bound":               func(c *Config) { c.StopWithin = 0 },
-		"logger":              func(c *Config) { c.Log = nil },
+		"no term":        func(c *Config) { c.Term = 0 },
+		"term too large": func(c *Config) { c.Term = maxTerm + 1 },
+		"relative path":  func(c *Config) { c.Scheduler = "s" },
+		"no list":        func(c *Config) { c.APIServers = nil },
+		"grace":          func(c *Config) { c.NodeGrace = 0 },
+		"no name":        func(c *Config) { c.Nodes = func() []NodeHealth { return nil } },
+		"stall grace":    func(c *Config) { c.StallGrace = -1 },
+		"pause":          func(c *Config) { c.MaxPause = c.NodeGrace },
+		"bound":          func(c *Config) { c.StopWithin = 0 },
+		"logger":         func(c *Config) { c.Log = nil },
 	} {
 		cfg := goodConfig()
 		spoil(&cfg)

@@ -5,11 +5,13 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/tools/cache"
+	componentconfig "k8s.io/component-base/config"
 	"k8s.io/component-base/configz"
 	genericapp "k8s.io/controller-manager/app"
 	kcmapp "k8s.io/kubernetes/cmd/kube-controller-manager/app"
@@ -67,8 +69,8 @@ func (c *Config) controllerFlags(kubeconfig string) component {
 			"cluster-signing-key-file":  c.CAKey,
 			"node-monitor-period":       nodeCheckPeriod.String(),
 			"node-monitor-grace-period": c.NodeGrace.String(), // see [Config.takeOver]
-			// The leader has its own eviction limit (see [judge]), so upstream's is turned off: no
-			// zone counts as unhealthy, and every dead node is handled at once.
+			// The leader decides when pods are evicted (see [rules.fateOf]), so upstream's limit is
+			// turned off: no zone counts as unhealthy, and every dead node is tainted at once.
 			"unhealthy-zone-threshold":     "1",
 			"node-eviction-rate":           "1000",
 			"secondary-node-eviction-rate": "1000",
@@ -84,6 +86,9 @@ func (c *Config) controllerFlags(kubeconfig string) component {
 type takenOver struct {
 	kubeletGrace time.Duration // how long a node may be without a kubelet
 	evicts       bool          // pods are evicted from nodes with NoExecute taints
+	// The number of workers for ReplicaSets and for ReplicationControllers; 0 if disabled.
+	replicaSets, replicationControllers int
+	connection                          componentconfig.ClientConnectionConfiguration
 }
 
 // controllerOptions returns upstream's options with the user's arguments applied.
@@ -101,20 +106,32 @@ func (c *Config) controllerOptions(kubeconfig string) (*kcmoptions.KubeControlle
 
 // takeOver disables the parts of upstream's controllers that the leader replaces with membership
 // information. Upstream considers a node unreachable when its Lease renewals stop getting newer.
-// After the clock is set back, that would hit all nodes until the clock has caught up. Upstream
-// would also evict all pods of a dead node, although some must wait: see [newEvictor].
+// After the clock is set back, that would hit all nodes until the clock has caught up. The
+// controllers that delete and count pods run separately: see [term.runFiltered].
 func (c *Config) takeOver(options *kcmoptions.KubeControllerManagerOptions) takenOver {
 	if c.Nodes == nil {
 		return takenOver{}
 	}
 	grace := &options.NodeLifecycleController.NodeMonitorGracePeriod.Duration
-	taken := takenOver{
-		kubeletGrace: *grace,
-		evicts: genericapp.IsControllerEnabled(names.TaintEvictionController,
-			sets.NewString(kcmapp.ControllersDisabledByDefault()...), options.Generic.Controllers),
-	}
+	taken := takenOver{kubeletGrace: *grace, connection: options.Generic.ClientConnection}
 	*grace = never
-	options.Generic.Controllers = append([]string{"-" + names.TaintEvictionController}, options.Generic.Controllers...)
+	// take disables a controller, and reports whether the user wants it.
+	take := func(name string) bool {
+		wanted := slices.Clone(options.Generic.Controllers)
+		for i, arg := range wanted {
+			bare := strings.TrimPrefix(arg, "-")
+			wanted[i] = strings.TrimSuffix(arg, bare) + cmp.Or(kcmapp.ControllerAliases()[bare], bare)
+		}
+		options.Generic.Controllers = append([]string{"-" + name}, options.Generic.Controllers...)
+		return genericapp.IsControllerEnabled(name, sets.NewString(kcmapp.ControllersDisabledByDefault()...), wanted)
+	}
+	taken.evicts = take(names.TaintEvictionController)
+	if take(names.ReplicaSetController) {
+		taken.replicaSets = int(options.ReplicaSetController.ConcurrentRSSyncs)
+	}
+	if take(names.ReplicationControllerController) {
+		taken.replicationControllers = int(options.ReplicationController.ConcurrentRCSyncs)
+	}
 	return taken
 }
 

@@ -196,22 +196,29 @@ func (nc *nodeController) removePod(ctx context.Context, pod *corev1.Pod) {
 // endPod deletes a pod that no kubelet will terminate, unless the pod has changed. Like upstream's
 // pod garbage collector it first marks the pod as failed, because Jobs count failures.
 func (nc *nodeController) endPod(ctx context.Context, pod *corev1.Pod, reason, message string) error {
-	pods := nc.client.CoreV1().Pods(pod.Namespace)
 	if !hasEnded(pod) {
-		failed := patch{Metadata: metaOf(pod), Status: &patchStat{
-			Phase: string(corev1.PodFailed),
-			Conditions: []patchCondition{{
-				Type: string(corev1.DisruptionTarget), Status: string(corev1.ConditionTrue), LastTransitionTime: new(metav1.Now()),
-				Reason: &reason, Message: &message,
-			}},
-		}}.encode()
-		if _, err := pods.Patch(ctx, pod.Name, types.StrategicMergePatchType, failed, metav1.PatchOptions{}, "status"); err != nil {
+		if err := nc.markDisrupted(ctx, pod, corev1.PodFailed, reason, message); err != nil {
 			return err
 		}
 	}
+	pods := nc.client.CoreV1().Pods(pod.Namespace)
 	err := pods.Delete(ctx, pod.Name, metav1.DeleteOptions{GracePeriodSeconds: new(int64(0)), Preconditions: &metav1.Preconditions{UID: &pod.UID}})
 	if apierrors.IsNotFound(err) || apierrors.IsConflict(err) {
 		return nil // a StatefulSet deletes its failed pods itself
 	}
+	return err
+}
+
+// markDisrupted sets the pod's DisruptionTarget condition, and its phase unless that is empty. It
+// fails if the pod has changed.
+func (nc *nodeController) markDisrupted(ctx context.Context, pod *corev1.Pod, phase corev1.PodPhase, reason, message string) error {
+	data := patch{Metadata: metaOf(pod), Status: &patchStat{
+		Phase: string(phase),
+		Conditions: []patchCondition{{
+			Type: string(corev1.DisruptionTarget), Status: string(corev1.ConditionTrue), LastTransitionTime: new(metav1.Now()),
+			Reason: &reason, Message: &message,
+		}},
+	}}.encode()
+	_, err := nc.client.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.StrategicMergePatchType, data, metav1.PatchOptions{}, "status")
 	return err
 }

@@ -14,6 +14,8 @@ import (
 	"k8s.io/client-go/kubernetes/scheme"
 	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/tools/record"
+
+	"github.com/mootkube/moot/sched/partition"
 )
 
 const (
@@ -43,12 +45,14 @@ type nodeController struct {
 	// kubeletGrace is how long a member may be without a kubelet.
 	kubeletGrace time.Duration
 
-	report      Report
-	since       map[string]NodeReport // the last report line, by node name
-	kubeletDown map[string]time.Time  // when the kubelet went down, by node name
-	starting    map[string]startup    // by node name
-	fencedSince map[string]time.Time  // when a live member was fenced, by node name
-	primary     bool                  // partition policies are enforced, and this side is primary
+	report   Report
+	since    map[string]NodeReport // the last report line, by node name
+	starting map[string]startup    // by node name
+	// When this term first saw each of these states of a node, by node name.
+	kubeletDown, notReady, shuttingDown, fenced firstSeen[string]
+	returned                                    firstSeen[types.UID] // originals whose node is back
+	primary                                     bool                 // partition policies are enforced, and this side is primary
+	primarySince                                time.Time            // since when this side may delete pods; zero if it may not
 	// warned has the warnings of this pass, warnedBefore those of the previous pass.
 	warned, warnedBefore map[warning]bool
 	// stranded records for each stranded claim whether the pod's controller would recreate it.
@@ -80,13 +84,6 @@ func (t *term) runNodeController(ctx context.Context, client kubernetes.Interfac
 	}
 	var running sync.WaitGroup
 	defer running.Wait()
-	if taken.evicts {
-		evictor, err := newEvictor(ctx, client, t.cfg.Component != nil)
-		if err != nil {
-			return err
-		}
-		running.Go(func() { evictor.run(ctx) })
-	}
 	events.StartRecordingToSink(&typedcorev1.EventSinkImpl{Interface: client.CoreV1().Events("")})
 	running.Go(func() { nc.view.run(ctx) })
 	running.Go(func() { policies.run(ctx) })
@@ -98,7 +95,7 @@ func newNodeController(cfg *Config, client kubernetes.Interface, kubeletGrace ti
 	nc := &nodeController{
 		cfg: cfg, log: cfg.Log, client: client, wake: make(chan struct{}, 1), events: events, kubeletGrace: kubeletGrace,
 		limiter: rate.NewLimiter(replacesPerSecond, replacesBurst),
-		since:   map[string]NodeReport{}, kubeletDown: map[string]time.Time{}, starting: map[string]startup{}, leftovers: map[string]map[types.UID]time.Time{},
+		since:   map[string]NodeReport{}, starting: map[string]startup{}, leftovers: map[string]map[types.UID]time.Time{},
 		report: Report{Term: cfg.Term, Since: time.Now()},
 	}
 	nc.work = newWork(nc.trigger)
@@ -141,15 +138,17 @@ func (nc *nodeController) trigger() {
 // reconcile does one pass and returns the delay until the next one.
 func (nc *nodeController) reconcile(ctx context.Context, now time.Time) time.Duration {
 	members := slices.Clone(nc.cfg.Nodes())
-	nc.noteKubelets(now, members)
-	nodes, released := map[string]*corev1.Node{}, map[string]bool{}
+	nodes, confirmed := map[string]*corev1.Node{}, map[string]bool{}
 	for _, m := range members {
 		// An error means that the Node does not exist yet, or no longer.
 		if node, err := nc.view.nodes.Get(m.Name); err == nil {
-			nodes[m.Name], released[m.Name] = node, isReleased(node)
+			nodes[m.Name], confirmed[m.Name] = node, isConfirmedDead(node)
 		}
 	}
-	judged := judge(now, nc.rules(), arrived(members, nodes), released)
+	nc.noteStates(now, members, nodes)
+	side := nc.noteSide(now)
+	rules := nc.rules()
+	judged := judge(now, rules, arrived(members, nodes), confirmed)
 	for _, m := range members {
 		if _, ok := judged[m.Name]; !ok {
 			judged[m.Name] = judgement{verdict: VerdictExpect}
@@ -157,19 +156,20 @@ func (nc *nodeController) reconcile(ctx context.Context, now time.Time) time.Dur
 	}
 	nc.work.begin(now)
 	nc.warned, nc.warnedBefore, nc.strandedLines = map[warning]bool{}, nc.warned, nil
-	nc.judgeOncePods(now, judged)
+	nc.judgeOncePods(now, side, judged)
 	for _, m := range members {
-		nc.reconcileMember(ctx, now, m, judged[m.Name], nodes[m.Name])
+		nc.reconcileMember(ctx, now, m, judged, nodes[m.Name])
 	}
-	lost := map[string]lostPods{}
+	lost := map[string][]lostPod{}
 	var replace []lostPod
 	for name, j := range judged {
-		if (j.lost || !j.once.lost.IsZero()) && nodes[name] != nil {
-			lost[name] = classifyLostPods(nc.view.podsOf(byNode, name), j)
-			replace = append(replace, nc.markOutOfService(ctx, now, nodes[name], j, lost[name].replace)...)
+		if (j.lost || !j.silent.IsZero() || !j.once.lost.IsZero()) && nodes[name] != nil {
+			lost[name] = nc.lostPods(rules, name, j)
+			replace = append(replace, nc.markOutOfService(ctx, now, nodes[name], j, lost[name])...)
 		}
 	}
-	nc.reconcileVolumes(ctx, judged)
+	nc.reconcileSubstitutes(ctx, now, judged)
+	nc.reconcileVolumes(ctx, judged, lost)
 	dates := []time.Time{nc.replace(ctx, now, replace, judged)}
 	for _, j := range judged {
 		dates = append(dates, j.until)
@@ -192,8 +192,8 @@ func (nc *nodeController) reconcile(ctx context.Context, now time.Time) time.Dur
 
 func (nc *nodeController) rules() rules {
 	r := rules{
-		evictionDelay: nc.cfg.EvictionDelay, massFailureWindow: nc.cfg.MassFailureWindow, startupGrace: nc.cfg.StartupGrace, kubeletGrace: nc.kubeletGrace,
-		wakeGrace: nc.cfg.WakeGrace,
+		evictionDelay: nc.cfg.EvictionDelay, stallGrace: nc.cfg.StallGrace, startupGrace: nc.cfg.StartupGrace, kubeletGrace: nc.kubeletGrace,
+		wakeGrace: nc.cfg.WakeGrace, primarySince: nc.primarySince,
 	}
 	if nc.cfg.Awake != nil {
 		r.woke = nc.cfg.Awake()
@@ -201,20 +201,38 @@ func (nc *nodeController) rules() rules {
 	return r
 }
 
-// noteKubelets sets kubeletDownSince in members.
-func (nc *nodeController) noteKubelets(now time.Time, members []NodeHealth) {
-	before := nc.kubeletDown
-	nc.kubeletDown = map[string]time.Time{}
-	for i, m := range members {
-		if !m.KubeletDown {
-			continue
-		}
-		since, known := before[m.Name]
-		if !known {
-			since = now
-		}
-		nc.kubeletDown[m.Name], members[i].kubeletDownSince = since, since
+// noteStates sets the times in members that this term measures itself.
+func (nc *nodeController) noteStates(now time.Time, members []NodeHealth, nodes map[string]*corev1.Node) {
+	for _, seen := range []*firstSeen[string]{&nc.kubeletDown, &nc.notReady, &nc.shuttingDown} {
+		seen.nextPass()
 	}
+	for i, m := range members {
+		node := nodes[m.Name]
+		if m.KubeletDown {
+			members[i].kubeletDownSince = nc.kubeletDown.since(m.Name, now)
+		}
+		if node != nil && nodeReady(node).Status == corev1.ConditionFalse && !hasAwayTaint(node) {
+			members[i].notReadySince = nc.notReady.since(m.Name, now)
+		}
+		if node != nil && isShuttingDown(node) {
+			members[i].shutdownSince = nc.shuttingDown.since(m.Name, now)
+		}
+	}
+}
+
+// firstSeen records since when every pass has seen each key. The zero value is ready after the
+// first call of nextPass.
+type firstSeen[K comparable] struct{ current, previous map[K]time.Time }
+
+func (f *firstSeen[K]) nextPass() { f.previous, f.current = f.current, map[K]time.Time{} }
+
+func (f *firstSeen[K]) since(key K, now time.Time) time.Time {
+	since, known := f.previous[key]
+	if !known {
+		since = now
+	}
+	f.current[key] = since
+	return since
 }
 
 // arrived drops members that have joined but never started. They have no Node and no pods, and must
@@ -226,7 +244,8 @@ func arrived(members []NodeHealth, nodes map[string]*corev1.Node) []NodeHealth {
 }
 
 // reconcileMember queues the jobs for one member: first for its Node, then for its pods.
-func (nc *nodeController) reconcileMember(ctx context.Context, now time.Time, m NodeHealth, j judgement, node *corev1.Node) {
+func (nc *nodeController) reconcileMember(ctx context.Context, now time.Time, m NodeHealth, judged map[string]judgement, node *corev1.Node) {
+	j := judged[m.Name]
 	if j.verdict == VerdictRemove {
 		nc.remove(ctx, now, m, node)
 		return
@@ -245,21 +264,44 @@ func (nc *nodeController) reconcileMember(ctx context.Context, now time.Time, m 
 	if !j.lost && j.verdict != VerdictAbandon && m.Name != nc.cfg.Node {
 		nc.renewLease(ctx, node)
 	}
-	switch {
-	case j.unready:
-		for _, pod := range nc.view.podsOf(byNode, m.Name) {
-			nc.patchPod(ctx, pod, "mark pod as not ready", markPodUnready(pod, m.StartTime))
+	nc.markPods(ctx, m, judged)
+}
+
+// markPods takes a node's pods out of the endpoints, and puts them back.
+func (nc *nodeController) markPods(ctx context.Context, m NodeHealth, judged map[string]judgement) {
+	j, index := judged[m.Name], byNode
+	if j.withdraw == withdrawNone {
+		index = byMarkedUnready
+	}
+	spare := map[types.UID]bool{} // by owner
+	isSpare := func(pod *corev1.Pod) bool {
+		owner := partition.Owner(pod)
+		if owner == nil {
+			return false
 		}
-	case j.verdict == VerdictKeep:
-		for _, pod := range nc.view.podsOf(byMarkedUnready, m.Name) {
+		if _, known := spare[owner.UID]; !known {
+			spare[owner.UID] = slices.ContainsFunc(nc.view.podsOf(byOwner, string(owner.UID)), func(p *corev1.Pod) bool { return serves(p, judged) })
+		}
+		return spare[owner.UID]
+	}
+	for _, pod := range nc.view.podsOf(index, m.Name) {
+		switch {
+		case j.withdraw == withdrawAll, (j.withdraw == withdrawSpare || j.withdraw == withdrawReplicas && isReplica(pod)) && isSpare(pod):
+			nc.patchPod(ctx, pod, "mark pod as not ready", markPodUnready(pod, m.StartTime))
+		case !j.planned && slices.Contains([]Verdict{VerdictKeep, VerdictWait, VerdictStall}, j.verdict):
 			nc.patchPod(ctx, pod, "mark pod as ready again", restorePod(pod, m.StartTime))
 		}
 	}
 }
 
-// markNode updates the Node's Ready condition, and the taint that makes its pods wait.
+// serves reports whether a pod is ready on a healthy node.
+func serves(pod *corev1.Pod, judged map[string]judgement) bool {
+	return !isOver(pod) && podReady(pod).Status == corev1.ConditionTrue && judged[pod.Spec.NodeName].isHealthy()
+}
+
+// markNode updates the Node's Ready condition, and the taint that says that it is expected back.
 func (nc *nodeController) markNode(ctx context.Context, now time.Time, m NodeHealth, j judgement, node *corev1.Node) {
-	away := false
+	away, value := false, ""
 	switch j.verdict {
 	case VerdictSuspect:
 		return
@@ -267,14 +309,16 @@ func (nc *nodeController) markNode(ctx context.Context, now time.Time, m NodeHea
 		if !j.lost {
 			return
 		}
-	case VerdictMassFailure, VerdictExpect, VerdictWait:
+	case VerdictExpect, VerdictWait:
 		away = true
+	case VerdictStall:
+		away, value = true, awayStalled
 	case VerdictKeep:
 		away = nc.awaitStart(now, node)
 	}
-	if away && !hasAwayTaint(node) {
-		// Taint first: without it, all pods are evicted from a node that is not ready.
-		nc.patchNode(ctx, node, "taint node", taintNode(node, true))
+	if data := taintNode(node, value); away && data != nil {
+		// Taint first: without it, the next leader would take the node for dead.
+		nc.patchNode(ctx, node, "taint node", data)
 		return
 	}
 	switch {
@@ -286,7 +330,7 @@ func (nc *nodeController) markNode(ctx context.Context, now time.Time, m NodeHea
 		nc.patchNode(ctx, node, "mark node as back", unmarkNodeDead(node, m.StartTime, now), "status")
 	}
 	if !away {
-		nc.patchNode(ctx, node, "untaint node", taintNode(node, false))
+		nc.patchNode(ctx, node, "untaint node", untaintNode(node))
 	}
 }
 

@@ -26,8 +26,4 @@ func TestMembersThatNeverStartedAreNotLost(t *testing.T) {
 	if len(left) != 3 || names[0] != "here" || names[1] != "dead" || names[2] != "unheard" {
 		t.Errorf("judged members %v, want here, dead and unheard", names)
 	}
-	judged := judge(now, testRules, arrived([]NodeHealth{members[0], members[2], members[3]}, nodes), nil)
-	if names, _ := massFailureNodes(judged); len(names) > 0 {
-		t.Errorf("pods wait for %v, which never joined", names)
-	}
 }

@@ -34,8 +34,9 @@ type NodeHealth struct {
 	// KubeletDown is set if the member is alive but its kubelet is not running. Its Node is marked
 	// as lost after Config.NodeGrace.
 	KubeletDown bool
-	// kubeletDownSince is when this term first saw KubeletDown.
-	kubeletDownSince time.Time
+	// When this term first saw KubeletDown, a Node that reports not ready, and a Node that shuts
+	// down. Each is zero while that is not the case.
+	kubeletDownSince, notReadySince, shutdownSince time.Time
 }
 
 // silentSince returns when the node's pods became unreachable.
@@ -51,21 +52,21 @@ type Verdict string
 
 // The verdicts.
 const (
-	VerdictKeep        Verdict = "keep"    // healthy: renew its Lease, undo the leader's changes
-	VerdictSuspect     Verdict = "doubt"   // suspect: remove its pods from the endpoints
-	VerdictWait        Verdict = "wait"    // restarting: keep its pods, schedule no new ones
-	VerdictMassFailure Verdict = "hold"    // mass failure: not ready; pods that may run twice move, the others wait
-	VerdictExpect      Verdict = "expect"  // death is unconfirmed: not ready, all pods wait
-	VerdictEvict       Verdict = "evict"   // dead: not ready, all pods move
-	VerdictRemove      Verdict = "remove"  // left: Node object, Lease and pods are deleted
-	VerdictAbandon     Verdict = "abandon" // its kubelet is down: not ready after a while, and then all pods move
+	VerdictKeep    Verdict = "keep"    // alive: renew its Lease, undo the leader's changes
+	VerdictSuspect Verdict = "doubt"   // suspect: remove spare replicas from the endpoints
+	VerdictWait    Verdict = "wait"    // restarting: keep its pods, schedule no new ones
+	VerdictStall   Verdict = "stall"   // stalled: likewise, for as long as Kubernetes waits for a silent kubelet
+	VerdictExpect  Verdict = "expect"  // death is unconfirmed: not ready, all pods wait
+	VerdictEvict   Verdict = "evict"   // dead: not ready, its pods are replaced
+	VerdictRemove  Verdict = "remove"  // left: Node object, Lease and pods are deleted
+	VerdictAbandon Verdict = "abandon" // its kubelet is down: not ready after a while, and then its pods are replaced
 )
 
 // Report describes what a term is doing about nodes. It is shown to users.
 type Report struct {
 	Term  uint64       `json:"term"`
 	Since time.Time    `json:"since"`           // start of the term
-	Held  []string     `json:"held,omitempty"`  // nodes lost in a mass failure; see NodeReport.Waiting
+	Held  []string     `json:"held,omitempty"`  // lost nodes whose pods wait; see NodeReport.Waiting
 	Until time.Time    `json:"until,omitzero"`  // when the first of their waits ends
 	Nodes []NodeReport `json:"nodes,omitempty"` // in order of name
 	// Volumes has a line for each pod that waits for a volume on a lost node.
@@ -81,8 +82,11 @@ type NodeReport struct {
 	Unready int `json:"unready,omitempty"`
 	// Replacing counts its pods that are still to be replaced elsewhere.
 	Replacing int `json:"replacing,omitempty"`
-	// Waiting counts the pods that wait until the node is back or until WaitsUntil. Why is the
-	// reason.
+	// Substituted counts its pods that have a substitute, and Staying those that cannot run elsewhere.
+	Substituted int `json:"substituted,omitempty"`
+	Staying     int `json:"staying,omitempty"`
+	// Waiting counts the pods that wait until the node is back, or until WaitsUntil if that is set.
+	// Why is the reason.
 	Waiting    int       `json:"waiting,omitempty"`
 	Why        string    `json:"why,omitempty"`
 	WaitsUntil time.Time `json:"waitsUntil,omitzero"`

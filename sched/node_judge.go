@@ -1,44 +1,53 @@
 package sched
 
-import (
-	"slices"
-	"strings"
-	"time"
-)
+import "time"
 
 // rules are the settings for [judge].
 type rules struct {
-	evictionDelay, massFailureWindow, startupGrace time.Duration
+	evictionDelay, stallGrace, startupGrace time.Duration
 	// kubeletGrace is how long a member may be without a kubelet.
 	kubeletGrace time.Duration
 	// woke is when this process resumed after its last pause, or zero. No pods are moved for
 	// wakeGrace after that.
 	woke      time.Time
 	wakeGrace time.Duration
+	// primarySince is since when this side has been primary, or zero if it is not.
+	primarySince time.Time
 }
 
 const (
-	// windowPerMember widens the mass failure window, because detecting the failure of more members
-	// takes longer.
-	windowPerMember = 500 * time.Millisecond
-	// suspectSettles is how long most members must be silent before their pods leave the endpoints.
-	// This node may be the isolated one.
-	suspectSettles = 2 * time.Second
+	// wakeSettles is how long after a pause of this process all members count as suspect at most.
+	wakeSettles = 2 * time.Second
 	// longestRestart limits announced restarts. Their end is given by the member's clock, which may
 	// be wrong.
 	longestRestart = 2 * time.Minute
 )
 
+// withdrawal says which pods of a node the leader marks as not ready. These marks survive a merge
+// for a moment, so the less certain a side is, the fewer it makes. Each node's Service proxy avoids
+// unreachable pods regardless.
+type withdrawal int
+
+const (
+	withdrawNone     withdrawal = iota
+	withdrawReplicas            // pods of a ReplicaSet that has a ready pod on a healthy node
+	withdrawSpare               // pods of any owner that has one
+	withdrawAll
+)
+
 // judgement is the decision about one node.
 type judgement struct {
-	verdict Verdict
-	// unready: remove its pods from the endpoints.
-	unready bool
+	verdict  Verdict
+	withdraw withdrawal
 	// lost: mark its Node as not ready.
 	lost bool
-	// silent is when the node was lost. It is set only if its pods may be replaced.
+	// silent is when the tolerations of its pods start to count. It is zero while all pods stay.
 	silent time.Time
-	// why tells users why pods wait.
+	// patience is the shortest toleration that applies.
+	patience time.Duration
+	// planned: the machine shuts down, so tolerations do not delay its pods.
+	planned bool
+	// why tells users why all pods wait.
 	why string
 	// until is when the judgement expires, or zero for never.
 	until time.Time
@@ -46,51 +55,52 @@ type judgement struct {
 	once onceJudgement
 }
 
-// judge decides what happens to every member. released lists the nodes whose pods were all released
-// for eviction already. It comes from the Node objects, so a new leader knows what the previous one
-// did. All times are when this node's membership noticed a change; none is read from an object.
-//
-// Dead nodes become not ready, and pods that may run twice are replaced, however many nodes died.
-// The other pods wait if most members were lost at once. Members that were released before the mass
-// failure window count neither as lost nor as present, so consecutive crashes are all handled, down
-// to the last node. Suspects count as lost. Otherwise the first member to be declared dead would be
-// released before the others are declared dead.
-func judge(now time.Time, r rules, members []NodeHealth, released map[string]bool) map[string]judgement {
-	window := max(r.massFailureWindow, windowPerMember*time.Duration(len(members)))
+// isHealthy reports whether the node's pods can be expected to serve.
+func (j judgement) isHealthy() bool {
+	return j.withdraw == withdrawNone && j.silent.IsZero() && j.verdict != VerdictSuspect
+}
+
+// isOff reports whether nothing shows that the node's pods still run.
+func (j judgement) isOff() bool { return j.verdict == VerdictEvict || j.planned }
+
+// judge decides what happens to every member. confirmed lists the nodes that a leader has declared
+// dead before. It comes from the Node objects, so a new leader knows what the previous one did. All
+// times are when this node noticed a change; none is read from an object.
+func judge(now time.Time, r rules, members []NodeHealth, confirmed map[string]bool) map[string]judgement {
 	out := make(map[string]judgement, len(members))
-	var open []NodeHealth // dead members that may have to wait
 	present, silent := 0, 0
 	for _, m := range members {
 		m = afterRestart(now, m)
+		var j judgement
 		switch m.State {
 		case NodeLeft:
 			out[m.Name] = judgement{verdict: VerdictRemove}
 			continue
 		case NodeDead:
-			if r.isSettled(now, m, released[m.Name], window) {
-				out[m.Name] = judgement{verdict: VerdictEvict, unready: true, lost: true, silent: m.silentSince()}
-				continue
-			}
-			open = append(open, m)
+			j = r.judgeDead(now, m, confirmed[m.Name])
 		case NodeSuspect:
-			silent++
-			out[m.Name] = judgement{verdict: VerdictSuspect, unready: true}
+			j = judgement{verdict: VerdictSuspect, withdraw: withdrawReplicas}
+		case NodeStalled:
+			j = r.judgeStalled(now, m)
 		case NodeRestarting:
-			out[m.Name] = judgement{verdict: VerdictWait, until: m.Until}
+			j = judgement{verdict: VerdictWait, until: m.Until}
 		default:
-			out[m.Name] = r.judgeLive(now, m)
+			j = r.judgeLive(now, m)
 		}
-		present++
-	}
-	most, recall := 2*(silent+len(open)) > present, 2*len(open) > present
-	for _, m := range open {
-		out[m.Name] = r.judgeDead(now, m, released[m.Name] && !recall, most)
-		if at := m.Since.Add(window); released[m.Name] && now.Before(at) {
-			soonest(out, m.Name, at)
+		if !m.shutdownSince.IsZero() {
+			j.planned, j.silent, j.patience, j.why = true, m.shutdownSince, 0, ""
+			j.withdraw = max(j.withdraw, withdrawSpare)
+		}
+		out[m.Name] = j
+		if present++; m.State == NodeSuspect || m.State == NodeDead {
+			silent++
 		}
 	}
-	if most {
-		settle(now, members, out)
+	for name, j := range out {
+		if j.verdict == VerdictSuspect && !j.planned && 2*silent > present {
+			j.withdraw = withdrawNone // this node may be the one that is cut off
+			out[name] = j
+		}
 	}
 	return out
 }
@@ -108,90 +118,53 @@ func afterRestart(now time.Time, m NodeHealth) NodeHealth {
 	return m
 }
 
-// isSettled reports whether all pods of a dead node must move, regardless of other members.
-func (r rules) isSettled(now time.Time, m NodeHealth, released bool, window time.Duration) bool {
-	if r.isWaking(now) {
-		return false
-	}
-	dead := now.Sub(m.Since)
-	return released && (m.Unheard || dead >= window) || dead >= r.evictionDelay+r.startup(m)
-}
-
-// isWaking reports whether this process was paused a moment ago. The other members may have been
-// paused too, or may not have noticed yet that it is back.
-func (r rules) isWaking(now time.Time) bool { return now.Before(r.woke.Add(r.wakeGrace)) }
-
 func (r rules) judgeLive(now time.Time, m NodeHealth) judgement {
 	if !m.KubeletDown {
-		return judgement{verdict: VerdictKeep}
+		return judgement{verdict: VerdictKeep, silent: m.notReadySince}
 	}
-	if until := m.kubeletDownSince.Add(r.kubeletGrace); now.Before(until) {
-		return judgement{verdict: VerdictAbandon, until: until}
+	lost := m.kubeletDownSince.Add(r.kubeletGrace)
+	if now.Before(lost) {
+		return judgement{verdict: VerdictAbandon, until: lost}
 	}
-	return judgement{verdict: VerdictAbandon, lost: true}
+	return judgement{verdict: VerdictAbandon, lost: true, withdraw: withdrawSpare, silent: lost}
 }
 
-// startup returns the extra time for a member that this node has never seen.
-func (r rules) startup(m NodeHealth) time.Duration {
-	if m.Unheard {
-		return r.startupGrace
+// judgeStalled takes as long as Kubernetes does for a silent kubelet, because the pods still run.
+func (r rules) judgeStalled(now time.Time, m NodeHealth) judgement {
+	lost := later(m.silentSince(), r.woke).Add(r.stallGrace)
+	if now.Before(lost) {
+		return judgement{verdict: VerdictStall, until: lost}
 	}
-	return 0
+	return judgement{verdict: VerdictStall, lost: true, withdraw: withdrawSpare, silent: lost, patience: r.evictionDelay}
 }
 
-func (r rules) judgeDead(now time.Time, m NodeHealth, released, most bool) judgement {
-	j := judgement{verdict: VerdictEvict, unready: true, lost: true, silent: m.silentSince()}
-	starts := m.Since.Add(r.startup(m))
+func (r rules) judgeDead(now time.Time, m NodeHealth, confirmed bool) judgement {
+	j := judgement{verdict: VerdictExpect, lost: true, withdraw: withdrawReplicas}
+	settled, awake, started := r.woke.Add(min(wakeSettles, r.wakeGrace)), r.woke.Add(r.wakeGrace), m.Since.Add(r.startupGrace)
 	switch {
-	case r.isWaking(now) && now.Before(r.woke.Add(suspectSettles)):
-		return judgement{verdict: VerdictSuspect, until: r.woke.Add(min(suspectSettles, r.wakeGrace))}
-	case r.isWaking(now):
-		j.verdict, j.silent, j.until = VerdictExpect, time.Time{}, r.woke.Add(r.wakeGrace)
-		j.why = "the leader was paused a moment ago"
-	case released:
-	case now.Before(starts):
-		j.verdict, j.silent, j.until = VerdictExpect, time.Time{}, starts
-		j.why = "it may still be starting: the leader has not seen it since its own start"
-	case most:
-		j.verdict, j.until = VerdictMassFailure, starts.Add(r.evictionDelay)
-		j.why = "most members were lost at once"
+	case now.Before(settled): // the others may have been paused too, or have not noticed that this node is back
+		return judgement{verdict: VerdictSuspect, until: settled}
+	case now.Before(awake):
+		j.until, j.why = awake, "the leader was paused a moment ago"
+		return j
+	case m.Unheard && !confirmed && now.Before(started):
+		j.until, j.why = started, "it may still be starting: the leader has not seen it since its own start"
+		return j
+	}
+	j.verdict, j.silent = VerdictEvict, m.silentSince()
+	all := j.silent.Add(r.evictionDelay)
+	if !r.primarySince.IsZero() {
+		j.withdraw, all = withdrawSpare, j.silent.Add(r.stallGrace)
+	}
+	if j.until = all; !now.Before(all) {
+		j.withdraw, j.until = withdrawAll, time.Time{}
 	}
 	return j
 }
 
-// settle keeps the pods of new suspects in the endpoints for a moment.
-func settle(now time.Time, members []NodeHealth, out map[string]judgement) {
-	for _, m := range members {
-		j := out[m.Name]
-		if at := m.Since.Add(suspectSettles); j.verdict == VerdictSuspect && now.Before(at) {
-			j.unready = false
-			out[m.Name] = j
-			soonest(out, m.Name, at)
-		}
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
 	}
-}
-
-// soonest makes a node's judgement expire no later than at.
-func soonest(out map[string]judgement, name string, at time.Time) {
-	j := out[name]
-	if j.until.IsZero() || at.Before(j.until) {
-		j.until = at
-		out[name] = j
-	}
-}
-
-// massFailureNodes returns the sorted names of the nodes whose pods wait because of a mass failure, and when
-// the first wait ends.
-func massFailureNodes(judged map[string]judgement) (names []string, until time.Time) {
-	for name, j := range judged {
-		if j.verdict != VerdictMassFailure {
-			continue
-		}
-		names = append(names, name)
-		if until.IsZero() || j.until.Before(until) {
-			until = j.until
-		}
-	}
-	slices.SortFunc(names, strings.Compare)
-	return names, until
+	return a
 }

@@ -9,6 +9,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/mootkube/moot/sched/partition"
 )
 
 // The conditions that the leader writes into Nodes and pods name the run of the member's daemon
@@ -25,6 +27,8 @@ const (
 
 	// taintAway keeps new pods from a node that is expected back.
 	taintAway = "moot.local/member-away"
+	// awayStalled is the taint's value while the node is stalled.
+	awayStalled = "stalled"
 )
 
 // messageDead is the message in the Ready condition of a dead member's Node.
@@ -50,9 +54,11 @@ func nodeReady(node *corev1.Node) corev1.NodeCondition {
 	return corev1.NodeCondition{}
 }
 
-func podReady(pod *corev1.Pod) corev1.PodCondition {
+func podReady(pod *corev1.Pod) corev1.PodCondition { return podCondition(pod, corev1.PodReady) }
+
+func podCondition(pod *corev1.Pod, kind corev1.PodConditionType) corev1.PodCondition {
 	for _, c := range pod.Status.Conditions {
-		if c.Type == corev1.PodReady {
+		if c.Type == kind {
 			return c
 		}
 	}
@@ -71,8 +77,8 @@ func isStarting(node *corev1.Node) bool {
 	return !isBack(node) && (hasAwayTaint(node) || nodeReady(node).Status == corev1.ConditionUnknown)
 }
 
-// isReleased reports whether a leader or upstream has released all pods of the node for eviction.
-func isReleased(node *corev1.Node) bool {
+// isConfirmedDead reports whether a leader has marked the node as lost and does not expect it back.
+func isConfirmedDead(node *corev1.Node) bool {
 	return nodeReady(node).Status == corev1.ConditionUnknown && !hasAwayTaint(node)
 }
 
@@ -85,8 +91,9 @@ type patch struct {
 
 // patchMeta makes the patch fail if the object has changed.
 type patchMeta struct {
-	UID             types.UID `json:"uid"`
-	ResourceVersion string    `json:"resourceVersion"`
+	UID             types.UID          `json:"uid"`
+	ResourceVersion string             `json:"resourceVersion,omitempty"`
+	Annotations     map[string]*string `json:"annotations,omitempty"` // nil deletes one
 }
 
 type patchSpec struct {
@@ -160,17 +167,36 @@ func isAway(t corev1.Taint) bool { return t.Key == taintAway }
 
 func hasAwayTaint(node *corev1.Node) bool { return slices.ContainsFunc(node.Spec.Taints, isAway) }
 
-// taintNode returns a patch that adds or removes the leader's taint, or nil if there is nothing to
-// change.
-func taintNode(node *corev1.Node, away bool) []byte {
-	if hasAwayTaint(node) == away {
+func isShuttingDown(node *corev1.Node) bool {
+	return slices.ContainsFunc(node.Spec.Taints, func(t corev1.Taint) bool { return t.Key == partition.TaintShuttingDown })
+}
+
+// taintNode returns a patch that gives the node the leader's taint with this value, or nil if it
+// has it.
+func taintNode(node *corev1.Node, value string) []byte {
+	if slices.ContainsFunc(node.Spec.Taints, func(t corev1.Taint) bool { return isAway(t) && t.Value == value }) {
 		return nil
 	}
-	taints := slices.DeleteFunc(append([]corev1.Taint{}, node.Spec.Taints...), isAway)
-	if away {
-		taints = append(taints, corev1.Taint{Key: taintAway, Effect: corev1.TaintEffectNoSchedule})
+	return setTaints(node, append(otherTaints(node), corev1.Taint{Key: taintAway, Value: value, Effect: corev1.TaintEffectNoSchedule}))
+}
+
+// untaintNode returns a patch that removes the leader's taint, or nil if there is none.
+func untaintNode(node *corev1.Node) []byte {
+	if !hasAwayTaint(node) {
+		return nil
 	}
-	return setTaints(node, taints)
+	return setTaints(node, otherTaints(node))
+}
+
+func otherTaints(node *corev1.Node) []corev1.Taint {
+	return slices.DeleteFunc(append([]corev1.Taint{}, node.Spec.Taints...), isAway)
+}
+
+// annotatePod returns a patch that sets annotations. A nil value deletes one.
+func annotatePod(pod *corev1.Pod, annotations map[string]*string) []byte {
+	meta := metaOf(pod)
+	meta.Annotations = annotations
+	return patch{Metadata: meta}.encode()
 }
 
 func setTaints(node *corev1.Node, taints []corev1.Taint) []byte {

@@ -65,16 +65,16 @@ func TestMarkNodeDead(t *testing.T) {
 		if c.Status != corev1.ConditionUnknown || c.Reason != reasonDead || c.LastHeartbeatTime.IsZero() {
 			t.Fatalf("Ready condition after marking the node dead: %+v", c)
 		}
-		if !isReleased(gone) {
-			t.Error("the dead node is not released")
+		if !isConfirmedDead(gone) {
+			t.Error("the node's death is not confirmed")
 		}
 		if isStarting(before) || !isStarting(gone) {
 			t.Errorf("status was %s: isStarting is %v before the node is marked dead and %v after, want false and true", status, isStarting(before), isStarting(gone))
 		}
 		away := gone.DeepCopy()
 		away.Spec.Taints = append(away.Spec.Taints, corev1.Taint{Key: taintAway, Effect: corev1.TaintEffectNoSchedule})
-		if isReleased(away) {
-			t.Error("the node is released although its pods wait for it")
+		if isConfirmedDead(away) {
+			t.Error("the node's death is confirmed although it is expected back")
 		}
 		if len(gone.Status.Conditions) != 2 || gone.Status.Conditions[0].Status != corev1.ConditionFalse {
 			t.Errorf("other conditions have changed: %+v", gone.Status.Conditions)
@@ -96,36 +96,36 @@ func TestMarkNodeDead(t *testing.T) {
 	if markNodeDead(fresh, 5, now) != nil {
 		t.Error("a node that never reported was marked dead")
 	}
-	if isReleased(fresh) {
+	if isConfirmedDead(fresh) {
 		t.Error("a node that never reported counts as released")
 	}
 }
 
 func TestTaintNode(t *testing.T) {
 	before := testNode(corev1.ConditionTrue)
-	if taintNode(before, false) != nil {
+	if untaintNode(before) != nil {
 		t.Error("got a patch to untaint a node without the taint")
 	}
 	closed := before.DeepCopy()
 	var patch patch
-	if err := json.Unmarshal(taintNode(before, true), &patch); err != nil {
+	if err := json.Unmarshal(taintNode(before, ""), &patch); err != nil {
 		t.Fatal(err)
 	}
 	closed.Spec.Taints = patch.Spec.Taints // the list is replaced as a whole
-	if len(closed.Spec.Taints) != 2 || closed.Spec.Taints[0].Key != "mine" || !hasAwayTaint(closed) || taintNode(closed, true) != nil {
+	if len(closed.Spec.Taints) != 2 || closed.Spec.Taints[0].Key != "mine" || !hasAwayTaint(closed) || taintNode(closed, "") != nil {
 		t.Errorf("taints after tainting: %+v", closed.Spec.Taints)
 	}
 	if patch.Metadata.ResourceVersion != "7" || patch.Metadata.UID != "u" {
 		t.Errorf("the patch would overwrite others' taints: %+v", patch.Metadata)
 	}
-	if err := json.Unmarshal(taintNode(closed, false), &patch); err != nil {
+	if err := json.Unmarshal(untaintNode(closed), &patch); err != nil {
 		t.Fatal(err)
 	}
 	if len(patch.Spec.Taints) != 1 || patch.Spec.Taints[0].Key != "mine" {
 		t.Errorf("taints after untainting: %+v", patch.Spec.Taints)
 	}
 	last := &corev1.Node{Spec: corev1.NodeSpec{Taints: closed.Spec.Taints[1:]}}
-	if open := apply(t, last, taintNode(last, false)); hasAwayTaint(open) {
+	if open := apply(t, last, untaintNode(last)); hasAwayTaint(open) {
 		t.Error("the last taint was not removed")
 	}
 }
@@ -167,7 +167,7 @@ func TestStripKeepsWhatMatters(t *testing.T) {
 		t.Fatalf("stripped node: %+v, %v", less, err)
 	}
 	n := less.(*corev1.Node)
-	if string(markNodeDead(n, 5, at(0))) != string(markNodeDead(node, 5, at(0))) || string(taintNode(n, true)) != string(taintNode(node, true)) {
+	if string(markNodeDead(n, 5, at(0))) != string(markNodeDead(node, 5, at(0))) || string(taintNode(n, "")) != string(taintNode(node, "")) {
 		t.Error("the stripped node gets a different patch")
 	}
 	if !sameNode(n, node) || !samePod(small.(*corev1.Pod), pod) {

@@ -12,34 +12,28 @@ import (
 )
 
 // publish reports changes in the log, in Events and to Config.Report.
-func (nc *nodeController) publish(now time.Time, members []NodeHealth, judged map[string]judgement, lost map[string]lostPods) {
+func (nc *nodeController) publish(now time.Time, members []NodeHealth, judged map[string]judgement, lost map[string][]lostPod) {
 	report := Report{Term: nc.report.Term, Since: nc.report.Since, Volumes: slices.Sorted(slices.Values(nc.strandedLines))}
-	report.Held, report.Until = massFailureNodes(judged)
-	if len(report.Held) > 0 && !slices.Equal(report.Held, nc.report.Held) {
-		nc.log.Warn("most nodes were lost at once: pods that may run twice are replaced, the others wait for their nodes",
-			"nodes", report.Held, "until", report.Until.Format(time.DateTime))
-	}
 	failed := nc.work.failures()
 	for _, m := range members {
-		j, pods := judged[m.Name], lost[m.Name]
-		line, known := nc.since[m.Name]
-		if !known || line.Verdict != j.verdict {
-			if known || j.verdict != VerdictKeep {
-				nc.log.Info("judged node", "node", m.Name, "state", string(m.State), "verdict", string(j.verdict), "before", string(line.Verdict))
-			}
-			line = NodeReport{Name: m.Name, Verdict: j.verdict, Since: now}
+		j := judged[m.Name]
+		before, known := nc.since[m.Name]
+		line := NodeReport{Name: m.Name, Verdict: j.verdict, Since: before.Since}
+		if !known || before.Verdict != j.verdict {
+			line.Since = now
+			nc.recordVerdict(m, before.Verdict, j.verdict)
 		}
 		line.Unready, line.Error = len(nc.view.podsOf(byMarkedUnready, m.Name)), failed[m.Name]
-		line.Replacing, line.Waiting, line.Why, line.WaitsUntil = len(pods.replace), len(pods.waiting), "", time.Time{}
-		if len(pods.waiting) > 0 {
-			line.Why, line.WaitsUntil = j.why, j.until
+		for _, pod := range lost[m.Name] {
+			nc.count(now, &line, pod, j)
 		}
-		if line.WaitingOnce, line.WhyOnce = len(pods.waitingOnce), ""; line.WaitingOnce > 0 {
-			line.WhyOnce = j.once.why
+		if line.Waiting > 0 {
+			report.Held, report.Until = append(report.Held, m.Name), earlier(report.Until, line.WaitsUntil)
 		}
 		nc.since[m.Name] = line
 		report.Nodes = append(report.Nodes, line)
 	}
+	slices.Sort(report.Held)
 	slices.SortFunc(report.Nodes, func(a, b NodeReport) int { return strings.Compare(a.Name, b.Name) })
 	if len(nc.since) > len(members) { // some members are no longer listed
 		for name := range nc.since {
@@ -50,27 +44,56 @@ func (nc *nodeController) publish(now time.Time, members []NodeHealth, judged ma
 			}
 		}
 	}
-	nc.recordWaits(now, judged, lost)
 	if nc.cfg.Report != nil && !reflect.DeepEqual(report, nc.report) {
 		nc.cfg.Report(report)
 	}
 	nc.report = report
 }
 
-// recordWaits records an Event with the reason on each waiting pod.
-func (nc *nodeController) recordWaits(now time.Time, judged map[string]judgement, lost map[string]lostPods) {
-	for name, pods := range lost {
-		j := judged[name]
-		for _, pod := range pods.waiting {
-			if nc.isNew(warning{pod: pod.UID}) { // the text changes with the time
-				nc.events.Eventf(pod, corev1.EventTypeWarning, "WaitsForNode",
-					"Node %s is lost. The pod waits for it, and is replaced after %s at the latest: %s.", name, j.until.Sub(now).Round(time.Second), j.why)
-			}
-		}
-		for _, pod := range pods.waitingOnce {
-			nc.warn(pod, "WaitsForNode", fmt.Sprintf("Node %s is lost. The pod must not run twice and is not replaced yet: %s", name, j.once.why))
+func (nc *nodeController) recordVerdict(m NodeHealth, before, verdict Verdict) {
+	if before != "" || verdict != VerdictKeep {
+		nc.log.Info("judged node", "node", m.Name, "state", string(m.State), "verdict", string(verdict), "before", string(before))
+	}
+	if node, err := nc.view.nodes.Get(m.Name); err == nil && verdict == VerdictStall {
+		nc.events.Eventf(node, corev1.EventTypeWarning, "Stalled",
+			"The machine answers, but its daemon does not. Its pods keep running, and are replaced after %s.", nc.cfg.StallGrace+nc.cfg.EvictionDelay)
+	}
+}
+
+// count adds a pod to its node's line, and records an Event if it waits.
+func (nc *nodeController) count(now time.Time, line *NodeReport, pod lostPod, j judgement) {
+	wait := func(why, next string) {
+		line.Waiting, line.Why, line.WaitsUntil = line.Waiting+1, why, earlier(line.WaitsUntil, pod.due)
+		if nc.isNew(warning{pod.UID, why}) { // next changes with the time
+			nc.events.Eventf(pod.Pod, corev1.EventTypeWarning, "WaitsForNode", "Node %s is lost. The pod waits for it%s: %s.", line.Name, next, why)
 		}
 	}
+	left := pod.due.Sub(now).Round(time.Second)
+	switch {
+	case pod.action == stay:
+		line.Staying++
+	case pod.action == awaitFence:
+		line.WaitingOnce, line.WhyOnce = line.WaitingOnce+1, j.once.why
+		nc.warn(pod.Pod, "WaitsForNode", fmt.Sprintf("Node %s is lost. The pod must not run twice and is not replaced yet: %s", line.Name, j.once.why))
+	case isSubstituted(pod.Pod):
+		line.Substituted++
+	case pod.action == awaitNode:
+		wait(j.why, fmt.Sprintf(", for at least %s", left))
+	case pod.action == awaitSide:
+		wait("only the primary side deletes pods", "")
+	case pod.action == evict:
+		wait("no substitute can be started", fmt.Sprintf(", and is deleted in %s", left))
+	default:
+		line.Replacing++
+	}
+}
+
+// earlier returns the earlier of two times. Zero means never.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || !b.IsZero() && b.Before(a) {
+		return b
+	}
+	return a
 }
 
 // warning is an Event about a pod.

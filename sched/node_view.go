@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
+	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/informers"
@@ -22,11 +24,13 @@ import (
 
 // Indexes of the pods.
 const (
-	byNode          = controller.PodNodeNameKeyIndex // all pods, by the node they are bound to
-	byMarkedUnready = "silenced"                     // likewise, but only pods that a leader removed from the endpoints
-	byOwner         = "owner"                        // by the UID of their owner
-	byUnplaced      = "unplaced"                     // unscheduled pods with claims, all under the key unplaced
-	unplaced        = "all"
+	byNode                 = controller.PodNodeNameKeyIndex // all pods, by the node they are bound to
+	byMarkedUnready        = "silenced"                     // likewise, but only pods that a leader removed from the endpoints
+	byOwner                = "owner"                        // by the UID of their owner
+	byUnplaced             = "unplaced"                     // unscheduled pods with claims, all under the key unplaced
+	byRole                 = "role"                         // under the keys originals and substitutes
+	unplaced               = "all"
+	originals, substitutes = "originals", "substitutes"
 )
 
 // view is the node controller's informer cache of Nodes, pods and volumes. Nodes and pods are
@@ -38,6 +42,7 @@ type view struct {
 	claims  corelisters.PersistentVolumeClaimLister
 	volumes corelisters.PersistentVolumeLister
 	classes storagelisters.StorageClassLister
+	owners  map[string]cache.Store // of *replicaSet, by kind
 	synced  []cache.InformerSynced
 }
 
@@ -51,6 +56,7 @@ func newView(client kubernetes.Interface, changed func()) (*view, error) {
 			return nodeOf(obj, true), nil
 		},
 		byOwner: func(obj any) ([]string, error) { return ownerOf(obj), nil },
+		byRole:  func(obj any) ([]string, error) { return roleOf(obj.(*corev1.Pod)), nil },
 		byUnplaced: func(obj any) ([]string, error) {
 			if pod := obj.(*corev1.Pod); pod.Spec.NodeName == "" && len(pod.Spec.Volumes) > 0 && !isOver(pod) {
 				return []string{unplaced}, nil
@@ -68,7 +74,8 @@ func newView(client kubernetes.Interface, changed func()) (*view, error) {
 		},
 	})
 	onPod, podErr := pods.Informer().AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc: func(any) { changed() },
+		AddFunc:    func(any) { changed() },
+		DeleteFunc: func(any) { changed() },
 		UpdateFunc: func(before, after any) {
 			if !samePod(before.(*corev1.Pod), after.(*corev1.Pod)) {
 				changed()
@@ -79,14 +86,50 @@ func newView(client kubernetes.Interface, changed func()) (*view, error) {
 	onAny := cache.ResourceEventHandlerFuncs{UpdateFunc: func(any, any) { changed() }, DeleteFunc: func(any) { changed() }}
 	onClaim, claimErr := claims.Informer().AddEventHandler(onAny)
 	onClass, classErr := classes.Informer().AddEventHandler(onAny)
-	if err := errors.Join(err, nodeErr, podErr, claimErr, classErr); err != nil {
+	sets, controllers := factory.Apps().V1().ReplicaSets().Informer(), factory.Core().V1().ReplicationControllers().Informer()
+	onOwner := cache.ResourceEventHandlerFuncs{UpdateFunc: func(before, after any) {
+		if before.(*replicaSet).replicaFacts != after.(*replicaSet).replicaFacts {
+			changed()
+		}
+	}}
+	onSet, setErr := sets.AddEventHandler(onOwner)
+	onController, controllerErr := controllers.AddEventHandler(onOwner)
+	if err := errors.Join(err, nodeErr, podErr, claimErr, classErr, setErr, controllerErr); err != nil {
 		return nil, fmt.Errorf("watch nodes, pods and volumes: %w", err)
 	}
 	return &view{
 		factory: factory, nodes: nodes.Lister(), pods: pods.Informer().GetIndexer(),
 		claims: claims.Lister(), volumes: volumes.Lister(), classes: classes.Lister(),
-		synced: []cache.InformerSynced{onNode.HasSynced, onPod.HasSynced, onClaim.HasSynced, onClass.HasSynced, volumes.Informer().HasSynced},
+		owners: map[string]cache.Store{"ReplicaSet": sets.GetStore(), "ReplicationController": controllers.GetStore()},
+		synced: []cache.InformerSynced{
+			onNode.HasSynced, onPod.HasSynced, onClaim.HasSynced, onClass.HasSynced, volumes.Informer().HasSynced, onSet.HasSynced, onController.HasSynced,
+		},
 	}, nil
+}
+
+// onVolumeChange calls changed after every change that may alter what a pod's volumes say about it.
+// Call it before run.
+func (v *view) onVolumeChange(changed func()) error {
+	hasClaims := func(obj any) bool {
+		pod, ok := obj.(*corev1.Pod)
+		return ok && pod.Spec.NodeName != "" && len(pod.Spec.Volumes) > 0
+	}
+	always := cache.ResourceEventHandlerFuncs{AddFunc: func(any) { changed() }, UpdateFunc: func(any, any) { changed() }}
+	_, podErr := v.factory.Core().V1().Pods().Informer().AddEventHandler(cache.FilteringResourceEventHandler{FilterFunc: hasClaims, Handler: cache.ResourceEventHandlerFuncs{
+		AddFunc: always.AddFunc,
+		UpdateFunc: func(before, after any) {
+			if a, b := before.(*corev1.Pod), after.(*corev1.Pod); a.UID != b.UID || !maps.Equal(a.Annotations, b.Annotations) {
+				changed()
+			}
+		},
+	}})
+	_, claimErr := v.factory.Core().V1().PersistentVolumeClaims().Informer().AddEventHandler(always)
+	_, volumeErr := v.factory.Core().V1().PersistentVolumes().Informer().AddEventHandler(always)
+	_, classErr := v.factory.Storage().V1().StorageClasses().Informer().AddEventHandler(always)
+	if err := errors.Join(podErr, claimErr, volumeErr, classErr); err != nil {
+		return fmt.Errorf("watch volumes: %w", err)
+	}
+	return nil
 }
 
 // run watches until ctx ends.
@@ -96,8 +139,10 @@ func (v *view) run(ctx context.Context) {
 	v.factory.Shutdown()
 }
 
-func (v *view) podsOf(index, node string) []*corev1.Pod {
-	objs, err := v.pods.ByIndex(index, node)
+func (v *view) podsOf(index, key string) []*corev1.Pod { return podsOf(v.pods, index, key) }
+
+func podsOf(pods cache.Indexer, index, key string) []*corev1.Pod {
+	objs, err := pods.ByIndex(index, key)
 	if err != nil {
 		return nil // cannot happen: the index exists
 	}
@@ -112,17 +157,11 @@ func (v *view) podsOf(index, node string) []*corev1.Pod {
 func strip(obj any) (any, error) {
 	switch o := obj.(type) {
 	case *corev1.Pod:
-		pod := &corev1.Pod{ObjectMeta: stripOwned(o), Spec: corev1.PodSpec{NodeName: o.Spec.NodeName, Tolerations: o.Spec.Tolerations}}
-		for _, v := range o.Spec.Volumes {
-			if v.PersistentVolumeClaim != nil {
-				pod.Spec.Volumes = append(pod.Spec.Volumes, v)
-			}
-		}
-		pod.Status.Phase = o.Status.Phase
-		if c := podReady(o); c.Type != "" {
-			pod.Status.Conditions = []corev1.PodCondition{c}
-		}
-		return pod, nil
+		return stripPod(o), nil
+	case *appsv1.ReplicaSet:
+		return stripReplicaSet(o), nil
+	case *corev1.ReplicationController:
+		return stripReplicationController(o), nil
 	case *corev1.Node:
 		node := &corev1.Node{ObjectMeta: stripMeta(&o.ObjectMeta), Spec: corev1.NodeSpec{Taints: o.Spec.Taints}}
 		node.Labels, node.Spec.Unschedulable = o.Labels, o.Spec.Unschedulable
@@ -136,6 +175,25 @@ func strip(obj any) (any, error) {
 	return obj, nil // the tombstone of a missed deletion holds a stripped object already
 }
 
+func stripPod(o *corev1.Pod) *corev1.Pod {
+	pod := &corev1.Pod{ObjectMeta: stripOwned(o), Spec: corev1.PodSpec{NodeName: o.Spec.NodeName, SchedulerName: o.Spec.SchedulerName, Tolerations: o.Spec.Tolerations}}
+	for _, v := range o.Spec.Volumes {
+		if v.PersistentVolumeClaim != nil {
+			pod.Spec.Volumes = append(pod.Spec.Volumes, v)
+		}
+	}
+	if o.Spec.NodeName == "" {
+		pod.Spec.Affinity = o.Spec.Affinity
+	}
+	pod.Status.Phase, pod.Status.StartTime = o.Status.Phase, o.Status.StartTime
+	for _, c := range o.Status.Conditions {
+		if c.Type == corev1.PodReady || c.Type == corev1.PodScheduled {
+			pod.Status.Conditions = append(pod.Status.Conditions, c)
+		}
+	}
+	return pod
+}
+
 func stripMeta(o metav1.Object) metav1.ObjectMeta {
 	return metav1.ObjectMeta{
 		Name: o.GetName(), Namespace: o.GetNamespace(), UID: o.GetUID(), ResourceVersion: o.GetResourceVersion(),
@@ -143,14 +201,14 @@ func stripMeta(o metav1.Object) metav1.ObjectMeta {
 	}
 }
 
-// stripOwned is stripMeta, but also keeps the fields that determine the partition policy.
+// stripOwned is stripMeta, but also keeps the owner and Moot's annotations.
 func stripOwned(o metav1.Object) metav1.ObjectMeta {
 	meta := stripMeta(o)
 	if owner := partition.Owner(o); owner != nil {
 		meta.OwnerReferences = []metav1.OwnerReference{*owner}
 	}
-	for _, key := range []string{partition.Annotation, partition.Inherited, partition.MovedFrom, corev1.MirrorPodAnnotationKey} {
-		if value, ok := o.GetAnnotations()[key]; ok {
+	for key, value := range o.GetAnnotations() {
+		if strings.HasPrefix(key, "moot.local/") || key == corev1.MirrorPodAnnotationKey {
 			metav1.SetMetaDataAnnotation(&meta, key, value)
 		}
 	}
@@ -182,12 +240,13 @@ func ownerOf(obj any) []string {
 func sameNode(a, b *corev1.Node) bool {
 	x, y := nodeReady(a), nodeReady(b)
 	return a.UID == b.UID && x.Status == y.Status && x.Reason == y.Reason && x.Message == y.Message &&
-		slices.EqualFunc(a.Spec.Taints, b.Spec.Taints, func(s, t corev1.Taint) bool { return s.MatchTaint(&t) })
+		slices.EqualFunc(a.Spec.Taints, b.Spec.Taints, func(s, t corev1.Taint) bool { return s.MatchTaint(&t) && s.Value == t.Value })
 }
 
 func samePod(a, b *corev1.Pod) bool {
 	x, y := podReady(a), podReady(b)
 	return a.UID == b.UID && a.Spec.NodeName == b.Spec.NodeName && x.Status == y.Status && x.Reason == y.Reason &&
+		hasEnded(a) == hasEnded(b) && podCondition(a, corev1.PodScheduled).Message == podCondition(b, corev1.PodScheduled).Message &&
 		a.DeletionTimestamp.IsZero() == b.DeletionTimestamp.IsZero() && maps.Equal(a.Annotations, b.Annotations)
 }
 

@@ -59,7 +59,7 @@ func judgeOnce(name string, j judgement, side Side, overdue time.Time) onceJudge
 		once.why = "the kubelet is down, but the pods may be running"
 	case !once.fenced:
 		once.why = "the node's run lease has not ended"
-	case !j.silent.IsZero():
+	case j.isOff():
 		once.lost = j.silent
 	default:
 		once.lost, once.why = overdue, cmp.Or(j.why, "the node is alive, and may return to the primary side")
@@ -67,21 +67,30 @@ func judgeOnce(name string, j judgement, side Side, overdue time.Time) onceJudge
 	return once
 }
 
+// noteSide reads what this node knows of the primary component.
+func (nc *nodeController) noteSide(now time.Time) (side Side) {
+	if nc.cfg.Component != nil {
+		side = nc.cfg.Component.Side()
+	}
+	switch nc.primary = side.Primary; {
+	case nc.cfg.Component != nil && !side.Primary:
+		nc.primarySince = time.Time{}
+	case nc.primarySince.IsZero():
+		nc.primarySince = now
+	}
+	return side
+}
+
 // judgeOncePods adds the primary component's information to the judgements.
-func (nc *nodeController) judgeOncePods(now time.Time, judged map[string]judgement) {
+func (nc *nodeController) judgeOncePods(now time.Time, side Side, judged map[string]judgement) {
 	if nc.cfg.Component == nil {
 		return
 	}
-	side, before := nc.cfg.Component.Side(), nc.fencedSince
-	nc.primary, nc.fencedSince = side.Primary, map[string]time.Time{}
+	nc.fenced.nextPass()
 	for name, j := range judged {
 		var overdue time.Time
-		if slices.Contains(side.Fenced, name) && (j.verdict == VerdictKeep || j.verdict == VerdictAbandon) {
-			since, known := before[name]
-			if !known {
-				since = now
-			}
-			nc.fencedSince[name] = since
+		if slices.Contains(side.Fenced, name) && slices.Contains([]Verdict{VerdictKeep, VerdictAbandon, VerdictStall}, j.verdict) {
+			since := nc.fenced.since(name, now)
 			if left := nc.cfg.StartupGrace - now.Sub(since); left > 0 {
 				nc.work.requeueAfter(left)
 			} else {
@@ -91,6 +100,15 @@ func (nc *nodeController) judgeOncePods(now time.Time, judged map[string]judgeme
 		j.once = judgeOnce(name, j, side, overdue)
 		judged[name] = j
 	}
+}
+
+// confirmPrimary returns nil if this side was primary at some time after the call, or if partition
+// policies are not enforced.
+func (nc *nodeController) confirmPrimary(ctx context.Context) error {
+	if nc.cfg.Component == nil {
+		return nil
+	}
+	return nc.cfg.Component.Confirm(ctx)
 }
 
 // confirmFenced returns nil if the nodes were still fenced at some time after the call.
@@ -130,7 +148,7 @@ func (nc *nodeController) markOutOfService(ctx context.Context, now time.Time, n
 		return pods
 	}
 	waits := func(pod lostPod) bool {
-		return pod.fenced && !now.Before(pod.due) && (!j.lost || nc.view.mayAttach(pod.Pod))
+		return pod.action == replaceOnce && !now.Before(pod.due) && (!j.lost || nc.view.mayAttach(pod.Pod))
 	}
 	if slices.ContainsFunc(pods, waits) {
 		taint := corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: fencedValue, Effect: corev1.TaintEffectNoSchedule}

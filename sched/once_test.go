@@ -1,7 +1,6 @@
 package sched
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -22,51 +21,42 @@ func withPolicy(pod *corev1.Pod, policy partition.Policy) *corev1.Pod {
 func TestOncePodsWaitForTheFence(t *testing.T) {
 	done, ending := ownedPod("done", "Job/job", 5), ownedPod("ending", "StatefulSet/db", 300)
 	done.Status.Phase, ending.DeletionTimestamp = corev1.PodSucceeded, &metav1.Time{Time: at(-9)}
+	nas := ownedPod("nas", "ReplicaSet/nas", 5)
+	nas.Annotations = map[string]string{partition.ExclusiveAnnotation: "data"}
 	pods := []*corev1.Pod{
-		ownedPod("web", "ReplicaSet/web", 5), withPolicy(ownedPod("cache-0", "StatefulSet/cache", 5), partition.Everywhere),
 		ownedPod("db-0", "StatefulSet/db", 5), withPolicy(ownedPod("single", "ReplicaSet/single", 60), partition.Once),
-		ownedPod("loyal-0", "StatefulSet/loyal", -1), done, ending,
+		ownedPod("loyal-0", "StatefulSet/loyal", -1), done, ending, nas,
 	}
-	const twice, once, onceDue = "web@-5 cache-0@-5", "db-0 single ending", "db-0@-5! single@50! ending@-10!"
+	const waiting = "db-0:fence single:fence ending:fence nas:fence"
+	const due = "db-0:once@-5 single:once@50 ending:once@-10 nas:once@-5"
 	dead := judgement{verdict: VerdictEvict, lost: true, silent: at(-10)}
+	stalled := judgement{verdict: VerdictStall, lost: true, silent: at(-10)}
 	fenced := Side{Primary: true, Fenced: []string{"n2"}}
 	for _, tt := range []struct {
-		name                  string
-		j                     judgement
-		side                  Side
-		overdue               time.Time
-		replace, waiting, why string
+		name      string
+		j         judgement
+		side      Side
+		overdue   time.Time
+		want, why string
 	}{
-		{name: "fenced", j: dead, side: fenced, replace: twice + " " + onceDue},
-		{name: "lease not ended", j: dead, side: Side{Primary: true}, replace: twice, waiting: once, why: "run lease"},
-		{name: "parked", j: dead, side: Side{Primary: true, Parked: []string{"n2"}}, replace: twice, waiting: once, why: "moot remove n2"},
-		{name: "not primary", j: dead, side: Side{Why: "1 of 3"}, replace: twice, waiting: once, why: "1 of 3"},
-		{name: "perhaps not dead", j: judgement{verdict: VerdictExpect, lost: true, why: "starts"}, side: fenced, waiting: once, why: "starts"},
-		{name: "no kubelet", j: judgement{verdict: VerdictAbandon, lost: true}, side: Side{Primary: true}, waiting: once, why: "kubelet"},
+		{name: "fenced", j: dead, side: fenced, want: due},
+		{name: "lease not ended", j: dead, side: Side{Primary: true}, want: waiting, why: "run lease"},
+		{name: "parked", j: dead, side: Side{Primary: true, Parked: []string{"n2"}}, want: waiting, why: "moot remove n2"},
+		{name: "not primary", j: dead, side: Side{Why: "1 of 3"}, want: waiting, why: "1 of 3"},
+		{name: "perhaps not dead", j: judgement{verdict: VerdictExpect, lost: true, why: "starts"}, side: fenced, want: waiting, why: "starts"},
+		{name: "no kubelet", j: judgement{verdict: VerdictAbandon, lost: true}, side: Side{Primary: true}, want: waiting, why: "kubelet"},
+		{name: "stalled", j: stalled, side: Side{Primary: true}, want: waiting, why: "run lease"},
+		{name: "stalled and fenced for long", j: stalled, side: fenced, overdue: at(-10), want: due},
 		{name: "returning", j: judgement{verdict: VerdictKeep}, side: fenced},
-		{name: "alive and fenced for long", j: judgement{verdict: VerdictKeep}, side: fenced, overdue: at(-10), replace: onceDue},
+		{name: "alive and fenced for long", j: judgement{verdict: VerdictKeep}, side: fenced, overdue: at(-10), want: due},
+		{
+			name: "shut down", j: judgement{verdict: VerdictWait, planned: true, silent: at(-10)}, side: fenced,
+			want: "db-0:once@-10 single:once@-10 ending:once@-10 nas:once@-10",
+		},
 	} {
 		tt.j.once = judgeOnce("n2", tt.j, tt.side, tt.overdue)
-		lost := classifyLostPods(pods, tt.j)
-		var replace, waiting []string
-		for _, pod := range lost.replace {
-			replace = append(replace, fmt.Sprintf("%s@%g%s", pod.Name, pod.due.Sub(at(0)).Seconds(), map[bool]string{true: "!"}[pod.fenced]))
-		}
-		for _, pod := range lost.waitingOnce {
-			waiting = append(waiting, pod.Name)
-		}
-		if strings.Join(replace, " ") != tt.replace || strings.Join(waiting, " ") != tt.waiting || !strings.Contains(tt.j.once.why, tt.why) {
-			t.Errorf("%s: replaced %v, waiting %v because %q; want %s, %s, %q", tt.name, replace, waiting, tt.j.once.why, tt.replace, tt.waiting, tt.why)
-		}
-	}
-}
-
-func TestEvictionSparesOncePods(t *testing.T) {
-	for owner, want := range map[string]bool{"Job/job": true, "ReplicaSet/web": false} {
-		pod := ownedPod("pod", owner, 5)
-		tolerateNodeLoss(pod)
-		if _, forever := tolerates(pod); forever != want {
-			t.Errorf("a pod of %s stays: %t", owner, forever)
+		if got := showFates(testRules, pods, podFacts{}, tt.j); got != tt.want || !strings.Contains(tt.j.once.why, tt.why) {
+			t.Errorf("%s: %s because %q; want %s because %q", tt.name, got, tt.j.once.why, tt.want, tt.why)
 		}
 	}
 }
@@ -114,7 +104,9 @@ func TestClaimDecidesBeforeItsClass(t *testing.T) {
 }
 
 func TestWhichVolumesAreGivenUp(t *testing.T) {
-	fenced := judgement{lost: true, once: onceJudgement{lost: at(-10)}}
+	fenced := judgement{verdict: VerdictEvict, lost: true, once: onceJudgement{lost: at(-10)}}
+	stalled, shutDown := fenced, fenced
+	stalled.verdict, shutDown.planned = VerdictStall, true
 	for _, tt := range []struct {
 		name string
 		j    judgement
@@ -124,6 +116,8 @@ func TestWhichVolumesAreGivenUp(t *testing.T) {
 		{"fenced", fenced, &corev1.Node{}, true},
 		{"removed", judgement{verdict: VerdictRemove}, nil, true},
 		{"not fenced", judgement{lost: true}, &corev1.Node{}, false},
+		{"stalled", stalled, &corev1.Node{}, false},
+		{"shut down", shutDown, &corev1.Node{}, false},
 		{"drained", fenced, &corev1.Node{Spec: corev1.NodeSpec{Unschedulable: true}}, false},
 		{"not known, as after a restore", judgement{}, nil, false},
 	} {

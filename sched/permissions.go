@@ -28,6 +28,7 @@ func LeaderRules() []rbacv1.PolicyRule {
 		rule("", []string{"list", "watch", "patch", "delete"}, "nodes", "pods"),
 		rule("", []string{"get"}, "pods"), // for upstream's eviction controller
 		rule("", []string{"patch"}, "nodes/status", "pods/status"),
+		rule("batch", []string{"list", "watch"}, "jobs"),
 		rule("", []string{"delete"}, "persistentvolumeclaims"), // claims that may start empty
 		rule("coordination.k8s.io", []string{"get", "create", "patch", "delete"}, "leases"),
 		// Node autoscaling. Rebalancing evicts pods too.

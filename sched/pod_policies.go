@@ -2,17 +2,21 @@ package sched
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"time"
 
+	appsv1 "k8s.io/api/apps/v1"
+	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/informers"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/metadata"
 	"k8s.io/client-go/metadata/metadatainformer"
@@ -22,19 +26,26 @@ import (
 	"github.com/mootkube/moot/sched/partition"
 )
 
-// policiesEvery is how often all pods are checked, because custom resources are not watched.
-const policiesEvery = time.Minute
+const (
+	// policiesEvery is how often all pods are checked, because custom resources are not watched.
+	policiesEvery = time.Minute
+	// policiesDelay combines a burst of changes into one check.
+	policiesDelay = 200 * time.Millisecond
+)
 
-// policies propagates a changed partition policy from a workload or namespace to its existing pods.
-// The API server sets the policy of new pods.
+// policies keeps the annotations up to date in which a pod carries what other objects say about it:
+// its inherited policy, its exclusive claims and its pin. The API server sets the first two on new
+// pods.
 type policies struct {
 	log     *slog.Logger
 	client  kubernetes.Interface
 	view    *view
 	factory metadatainformer.SharedInformerFactory
-	builtIn map[schema.GroupVersionKind]cache.Store
-	fromAPI partition.Lookup
-	changed chan struct{}
+	// workloads watches the kinds whose number of pods decides about pins.
+	workloads informers.SharedInformerFactory
+	builtIn   map[schema.GroupVersionKind]cache.Store
+	fromAPI   partition.Lookup
+	changed   chan struct{}
 }
 
 // newPolicies reads with the identity of the controllers, which may list everything.
@@ -49,36 +60,70 @@ func (t *term) newPolicies(client kubernetes.Interface, v *view) (*policies, err
 	}
 	objects, objectsErr := metadata.NewForConfig(config)
 	owners, err := partition.NewOwners(config)
-	if err := errors.Join(objectsErr, err); err != nil {
+	typed, typedErr := kubernetes.NewForConfig(config)
+	if err := errors.Join(objectsErr, err, typedErr); err != nil {
 		return nil, err
 	}
 	p := &policies{
 		log: t.cfg.Log, client: client, view: v, fromAPI: owners.Get, changed: make(chan struct{}, 1), builtIn: map[schema.GroupVersionKind]cache.Store{},
-		factory: metadatainformer.NewSharedInformerFactoryWithOptions(objects, 0, metadatainformer.WithTransform(stripOwner)),
+		factory:   metadatainformer.NewSharedInformerFactoryWithOptions(objects, 0, metadatainformer.WithTransform(stripOwner)),
+		workloads: informers.NewSharedInformerFactoryWithOptions(typed, 0, informers.WithTransform(stripOwner)),
 	}
 	for kind, resource := range partition.BuiltIn() {
-		informer := p.factory.ForResource(kind.GroupVersion().WithResource(resource)).Informer()
+		var informer cache.SharedIndexInformer
+		switch kind.Kind {
+		case "StatefulSet":
+			informer = p.workloads.Apps().V1().StatefulSets().Informer()
+		case "Job":
+			informer = p.workloads.Batch().V1().Jobs().Informer()
+		default:
+			informer = p.factory.ForResource(kind.GroupVersion().WithResource(resource)).Informer()
+		}
 		p.builtIn[kind] = informer.GetStore()
-		if _, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{UpdateFunc: p.noteUpdate}); err != nil {
+		if _, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{AddFunc: p.noteAdd, UpdateFunc: p.noteUpdate}); err != nil {
 			return nil, fmt.Errorf("watch %s: %w", resource, err)
 		}
+	}
+	if err := v.onVolumeChange(p.trigger); err != nil {
+		return nil, err
 	}
 	return p, nil
 }
 
+// workload is what policies keeps of a namespace or an owner of pods.
+type workload struct {
+	metav1.ObjectMeta
+	single bool // it is a StatefulSet or a Job with at most one pod at a time
+}
+
 func stripOwner(obj any) (any, error) {
-	if o, ok := obj.(*metav1.PartialObjectMetadata); ok {
-		return &metav1.PartialObjectMetadata{ObjectMeta: stripOwned(o)}, nil
+	switch o := obj.(type) {
+	case *appsv1.StatefulSet:
+		return &workload{stripOwned(o), *o.Spec.Replicas <= 1}, nil
+	case *batchv1.Job:
+		return &workload{stripOwned(o), *o.Spec.Parallelism <= 1}, nil
+	case *metav1.PartialObjectMetadata:
+		return &workload{ObjectMeta: stripOwned(o)}, nil
 	}
 	return obj, nil
 }
 
+func (p *policies) noteAdd(obj any) {
+	if obj.(*workload).single {
+		p.trigger()
+	}
+}
+
 func (p *policies) noteUpdate(before, after any) {
-	if partition.Annotated(before.(metav1.Object)) != partition.Annotated(after.(metav1.Object)) {
-		select {
-		case p.changed <- struct{}{}:
-		default:
-		}
+	if a, b := before.(*workload), after.(*workload); partition.Annotated(a) != partition.Annotated(b) || a.single != b.single {
+		p.trigger()
+	}
+}
+
+func (p *policies) trigger() {
+	select {
+	case p.changed <- struct{}{}:
+	default:
 	}
 }
 
@@ -86,10 +131,17 @@ func (p *policies) noteUpdate(before, after any) {
 func (p *policies) run(ctx context.Context) {
 	p.factory.Start(ctx.Done())
 	defer p.factory.Shutdown()
+	p.workloads.Start(ctx.Done())
+	defer p.workloads.Shutdown()
 	p.factory.WaitForCacheSync(ctx.Done())
+	p.workloads.WaitForCacheSync(ctx.Done())
 	for synced := p.view.awaitSync(ctx); synced && ctx.Err() == nil; {
 		if err := p.propagate(ctx); err != nil && ctx.Err() == nil {
 			p.log.Warn("some pods may not have the partition policy of their workload yet", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(policiesDelay):
 		}
 		select {
 		case <-ctx.Done():
@@ -107,9 +159,12 @@ func (p *policies) propagate(ctx context.Context) (failed error) {
 		if hasEnded(pod) {
 			continue
 		}
-		policy, err := partition.Inherit(ctx, pod, lookup)
-		if err == nil && string(policy) != pod.Annotations[partition.Inherited] {
-			err = p.correct(ctx, pod)
+		changes, err := p.outdated(ctx, pod, lookup)
+		if _, inherited := changes[partition.Inherited]; inherited { // the informers may be older than the pod
+			changes, err = p.outdated(ctx, pod, p.fromAPI)
+		}
+		if len(changes) > 0 {
+			err = errors.Join(err, p.correct(ctx, pod, changes))
 		}
 		if err != nil {
 			failed = err
@@ -118,23 +173,61 @@ func (p *policies) propagate(ctx context.Context) (failed error) {
 	return failed
 }
 
-// correct updates a pod's inherited policy. It reads the owners from the API, because the informers
-// may be older than the pod.
-func (p *policies) correct(ctx context.Context, pod *corev1.Pod) error {
-	policy, err := partition.Inherit(ctx, pod, p.fromAPI)
-	if err != nil || string(policy) == pod.Annotations[partition.Inherited] {
-		return err
+// outdated returns the new values of a pod's annotations. It leaves out those that it cannot
+// determine.
+func (p *policies) outdated(ctx context.Context, pod *corev1.Pod, lookup partition.Lookup) (map[string]string, error) {
+	want := map[string]string{}
+	policy, err := partition.Inherit(ctx, pod, lookup)
+	if err == nil {
+		want[partition.Inherited] = string(policy)
 	}
-	value := &policy
-	if policy == "" {
-		value = nil
+	if claims := partition.Claims(pod); len(claims) > 0 && pod.Spec.NodeName != "" {
+		if exclusive, complete := partition.FindExclusive(pod.Namespace, pod.Spec.NodeName, claims, p.view.volumeOf); complete {
+			want[partition.ExclusiveAnnotation] = exclusive
+			if pin, known := p.pinOf(ctx, pod, lookup); known {
+				want[partition.PinnedAnnotation] = pin
+			}
+		}
 	}
-	data, err := json.Marshal(map[string]any{"metadata": map[string]any{"uid": pod.UID, "annotations": map[string]any{partition.Inherited: value}}})
-	if err != nil {
-		return err
+	maps.DeleteFunc(want, func(key, value string) bool { return pod.Annotations[key] == value })
+	return want, err
+}
+
+// pinOf returns the value of [partition.PinnedAnnotation] for a pod whose claims are all bound.
+//
+// A database with several replicas, or with an operator, elects its primary through the API, which
+// both sides of a partition have. So only the single pod of a plain workload is pinned by default.
+func (p *policies) pinOf(ctx context.Context, pod *corev1.Pod, lookup partition.Lookup) (value string, known bool) {
+	claims, local := partition.Claims(pod), p.view.localClaims(pod)
+	switch chosen := partition.Chosen(pod); {
+	case len(local) < len(claims) || !isOnce(pod) || chosen == partition.Once:
+		return "", true
+	case chosen == partition.Pinned:
+		return partition.JoinClaims(claims), true
+	case slices.ContainsFunc(local, p.view.startsEmpty) || partition.IsCustom(partition.Owner(pod)):
+		return "", true
+	}
+	object, _ := lookup(ctx, pod.Namespace, *partition.Owner(pod)) // nil after an error
+	owner, ok := object.(*workload)
+	if !ok {
+		return "", false
+	}
+	if above := partition.Owner(owner); !owner.single || above != nil && partition.IsCustom(above) {
+		return "", true
+	}
+	return partition.JoinClaims(claims), true
+}
+
+// correct changes a pod's annotations. An empty value deletes one.
+func (p *policies) correct(ctx context.Context, pod *corev1.Pod, changes map[string]string) error {
+	meta := patchMeta{UID: pod.UID, Annotations: map[string]*string{}}
+	for key, value := range changes {
+		if meta.Annotations[key] = nil; value != "" {
+			meta.Annotations[key] = &value
+		}
 	}
 	// Patch the status subresource, because few webhooks intercept it.
-	_, err = p.client.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, data, metav1.PatchOptions{}, "status")
+	_, err := p.client.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, patch{Metadata: meta}.encode(), metav1.PatchOptions{}, "status")
 	if apierrors.IsNotFound(err) {
 		return nil
 	}

@@ -11,8 +11,6 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/klog/v2"
-	v1helper "k8s.io/kubernetes/pkg/apis/core/v1/helper"
 
 	"github.com/mootkube/moot/sched/partition"
 )
@@ -24,81 +22,20 @@ const (
 	replacesBurst     = 15
 )
 
-// lostPod is a pod on a dead node that is to be replaced.
+// lostPod is a pod on a node that is lost or not ready.
 type lostPod struct {
 	*corev1.Pod
-	due time.Time // when it no longer tolerates the loss of its node
+	fate
 	// rank is how many pods of the same owner run, or are to be replaced, before
 	// this one.
 	rank int
-	// fenced: it must not run twice, and has surely stopped.
-	fenced bool
 }
 
-// isReplica reports whether the pod's owner replaces it as soon as it is terminating.
-func isReplica(pod *corev1.Pod) bool {
-	owner := metav1.GetControllerOfNoCopy(pod)
-	return owner != nil && (owner.Kind == "ReplicaSet" || owner.Kind == "ReplicationController")
-}
-
-// mayRunTwice reports whether the pod can be replaced before it is known to have stopped. That is
-// so if its owner guarantees only a minimum number of pods, or if the user allows it.
-func mayRunTwice(pod *corev1.Pod) bool {
-	return isReplica(pod) || partition.Chosen(pod) == partition.Everywhere && partition.Owner(pod) != nil
-}
-
-func hasEnded(pod *corev1.Pod) bool {
-	return pod.Status.Phase == corev1.PodFailed || pod.Status.Phase == corev1.PodSucceeded
-}
-
-// isOver reports whether the pod has ended or is terminating.
-func isOver(pod *corev1.Pod) bool { return pod.DeletionTimestamp != nil || hasEnded(pod) }
-
-// tolerates returns how long the pod may stay on an unreachable node, by the rules of upstream's
-// eviction.
-func tolerates(pod *corev1.Pod) (d time.Duration, forever bool) {
-	lost := []corev1.Taint{{Key: corev1.TaintNodeUnreachable, Effect: corev1.TaintEffectNoExecute}}
-	all, by := v1helper.GetMatchingTolerations(klog.Background(), lost, pod.Spec.Tolerations)
-	switch {
-	case !all:
-		return 0, false
-	case by[0].TolerationSeconds == nil:
-		return 0, true
-	}
-	return max(0, time.Duration(*by[0].TolerationSeconds)*time.Second), false
-}
-
-// lostPods are the pods of a lost node that are still to be dealt with.
-type lostPods struct {
-	replace []lostPod
-	waiting []*corev1.Pod
-	// waitingOnce must not run twice, and may still be running.
-	waitingOnce []*corev1.Pod
-}
-
-// classifyLostPods decides about the pods of a lost node. Pods that upstream evicts are in no list.
-func classifyLostPods(pods []*corev1.Pod, j judgement) (lost lostPods) {
-	for _, pod := range pods {
-		d, forever := tolerates(pod)
-		once := j.once.enforced && isOnce(pod)
-		if pod.DeletionTimestamp != nil {
-			if !once && (isReplica(pod) || !mayRunTwice(pod)) {
-				continue
-			}
-			d = 0 // its owner or its volumes wait until it is gone
-		} else if hasEnded(pod) || forever {
-			continue
-		}
-		switch {
-		case once && !j.once.lost.IsZero():
-			lost.replace = append(lost.replace, lostPod{Pod: pod, due: j.once.lost.Add(d), fenced: true})
-		case !j.lost:
-		case once:
-			lost.waitingOnce = append(lost.waitingOnce, pod)
-		case !j.silent.IsZero() && mayRunTwice(pod):
-			lost.replace = append(lost.replace, lostPod{Pod: pod, due: j.silent.Add(d)})
-		case j.why != "":
-			lost.waiting = append(lost.waiting, pod)
+// lostPods returns the pods of a node that the leader acts on or reports.
+func (nc *nodeController) lostPods(r rules, node string, j judgement) (lost []lostPod) {
+	for _, pod := range nc.view.podsOf(byNode, node) {
+		if f := r.fateOf(pod, nc.view.factsOf(pod), j); f.action != ignore {
+			lost = append(lost, lostPod{Pod: pod, fate: f})
 		}
 	}
 	return lost
@@ -125,8 +62,7 @@ func urgentFirst(pods []lostPod, running func(owner types.UID) int) {
 	slices.SortStableFunc(pods, func(a, b lostPod) int { return cmp.Compare(a.rank, b.rank) })
 }
 
-// replace queues the deletion of the pods that are due, so that their owners create new ones. It
-// returns when the next pod is due, or zero.
+// replace queues the actions that are due. It returns when the next one is due, or zero.
 func (nc *nodeController) replace(ctx context.Context, now time.Time, pods []lostPod, judged map[string]judgement) (next time.Time) {
 	left := 0
 	for _, j := range judged {
@@ -138,15 +74,17 @@ func (nc *nodeController) replace(ctx context.Context, now time.Time, pods []los
 	nc.limiter.SetBurstAt(now, replacesBurst*max(left, 1))
 	var due []lostPod
 	for _, pod := range pods {
-		if !now.Before(pod.due) {
+		switch {
+		case pod.due.IsZero() || pod.action == awaitNode:
+		case !now.Before(pod.due):
 			due = append(due, pod)
-		} else if next.IsZero() || pod.due.Before(next) {
+		case next.IsZero() || pod.due.Before(next):
 			next = pod.due
 		}
 	}
 	urgentFirst(due, func(owner types.UID) (running int) {
 		for _, pod := range nc.view.podsOf(byOwner, string(owner)) {
-			if !isOver(pod) && !judged[pod.Spec.NodeName].lost {
+			if !isOver(pod) && judged[pod.Spec.NodeName].isHealthy() {
 				running++
 			}
 		}
@@ -161,34 +99,45 @@ func (nc *nodeController) replace(ctx context.Context, now time.Time, pods []los
 func (nc *nodeController) replacePod(ctx context.Context, pod lostPod) {
 	node := pod.Spec.NodeName
 	why := "node " + node + " is lost"
-	if !pod.fenced && isReplica(pod.Pod) {
+	switch pod.action {
+	case substitute:
+		nc.hideOriginal(ctx, pod.Pod)
+	case evict:
 		nc.deletePod(ctx, pod.Pod, why)
-		return
+	default:
+		nc.work.do(ctx, job{
+			key: "replace pod " + pod.Namespace + "/" + pod.Name, node: node, version: string(pod.UID), pool: nc.work.pods, limiter: nc.limiter,
+			run: func(ctx context.Context) (err error) {
+				if pod.action == replaceOnce {
+					// A node that returns after this check writes to the pod before starting it, so
+					// either that write or endPod fails.
+					err = nc.confirmFenced(ctx, node)
+					why += ", and its fence has stopped the pod"
+				} else {
+					err = nc.confirmPrimary(ctx)
+					why += ", and no successor can start while the pod exists"
+				}
+				if err == nil {
+					err = nc.endPod(ctx, pod.Pod, "NodeLost", "Its node is lost.")
+				}
+				return nc.recordReplaced(pod.Pod, why, err)
+			},
+		})
 	}
-	what, about := "replace pod", pod.Namespace+"/"+pod.Name
-	nc.work.do(ctx, job{
-		key: what + " " + about, node: node, version: string(pod.UID), pool: nc.work.pods, limiter: nc.limiter,
-		run: func(ctx context.Context) (err error) {
-			if pod.fenced {
-				// A node that returns after this check writes to the pod before starting it, so
-				// either that write or endPod fails.
-				err = nc.confirmFenced(ctx, node)
-				why += ", and its fence has stopped the pod"
-			}
-			if err == nil {
-				err = nc.endPod(ctx, pod.Pod, "NodeLost", "Its node is lost.")
-			}
-			return nc.recordReplaced(pod.Pod, why, err)
-		},
-	})
 }
 
-// deletePod queues the deletion of a pod whose owner need not wait until it is gone.
+// deletePod queues the deletion of a pod with its grace period. Only the primary side deletes it.
 func (nc *nodeController) deletePod(ctx context.Context, pod *corev1.Pod, why string) {
 	nc.work.do(ctx, job{
-		key: "replace pod " + pod.Namespace + "/" + pod.Name, node: pod.Spec.NodeName, version: string(pod.UID), pool: nc.work.pods, limiter: nc.limiter,
+		key: "delete pod " + pod.Namespace + "/" + pod.Name, node: pod.Spec.NodeName, version: string(pod.UID), pool: nc.work.pods, limiter: nc.limiter,
 		run: func(ctx context.Context) error {
-			err := nc.client.CoreV1().Pods(pod.Namespace).Delete(ctx, pod.Name, metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &pod.UID}})
+			err := nc.confirmPrimary(ctx)
+			if err == nil && pod.Spec.NodeName != "" {
+				err = nc.markDisrupted(ctx, pod, "", "NodeLost", "Its node is lost.")
+			}
+			if err == nil {
+				err = nc.client.CoreV1().Pods(pod.Namespace).Delete(ctx, pod.Name, metav1.DeleteOptions{Preconditions: &metav1.Preconditions{UID: &pod.UID}})
+			}
 			return nc.recordReplaced(pod, why, err)
 		},
 	})

@@ -26,6 +26,16 @@ func (v *view) volumeOf(namespace, name string) (*corev1.PersistentVolumeClaim, 
 	return claim, volume
 }
 
+// localClaims returns the claims of a pod whose volumes are on its node's disk.
+func (v *view) localClaims(pod *corev1.Pod) (local []*corev1.PersistentVolumeClaim) {
+	for _, name := range partition.Claims(pod) {
+		if claim, volume := v.volumeOf(pod.Namespace, name); volume != nil && partition.IsLocal(volume, pod.Spec.NodeName) {
+			local = append(local, claim)
+		}
+	}
+	return local
+}
+
 // mayAttach reports whether a pod has a volume that may be attached to its node.
 func (v *view) mayAttach(pod *corev1.Pod) bool {
 	return slices.ContainsFunc(partition.Claims(pod), func(name string) bool {
@@ -79,6 +89,11 @@ func startsEmpty(claim *corev1.PersistentVolumeClaim, class *storagev1.StorageCl
 	return choice == partition.StartEmpty
 }
 
+func (v *view) startsEmpty(claim *corev1.PersistentVolumeClaim) bool {
+	class, _ := v.classes.Get(volumehelpers.GetPersistentVolumeClaimClass(claim)) // nil if the claim has no class
+	return startsEmpty(claim, class)
+}
+
 // isRecreated reports whether the pod's controller recreates the claim with the next pod.
 func isRecreated(claim *corev1.PersistentVolumeClaim, pod *corev1.Pod) bool {
 	podOwner, claimOwner := partition.Owner(pod), partition.Owner(claim)
@@ -89,10 +104,10 @@ func isRecreated(claim *corev1.PersistentVolumeClaim, pod *corev1.Pod) bool {
 	return fromTemplate || partition.IsCustom(podOwner) && claimOwner != nil && claimOwner.UID == podOwner.UID
 }
 
-// mayGiveUp reports whether a node's volumes can be considered lost for good. A drained node is
-// expected back. An unknown node may be about to join a restored cluster.
+// mayGiveUp reports whether a node's volumes can be considered lost for good. A node that is
+// stalled, drained or shut down is expected back. An unknown node may be about to join a restored cluster.
 func mayGiveUp(j judgement, node *corev1.Node) bool {
-	return j.verdict == VerdictRemove || j.lost && !j.once.lost.IsZero() && node != nil && !node.Spec.Unschedulable
+	return j.verdict == VerdictRemove || j.verdict == VerdictEvict && !j.planned && !j.once.lost.IsZero() && node != nil && !node.Spec.Unschedulable
 }
 
 // mayBeLastCopy reports whether a pod has siblings, none of which could give it its data back.
@@ -109,8 +124,26 @@ type strandedClaim struct {
 	claim string
 }
 
-// reconcileVolumes handles pods that cannot be scheduled because their volumes are on lost nodes.
-func (nc *nodeController) reconcileVolumes(ctx context.Context, judged map[string]judgement) {
+// reconcileVolumes handles pods whose volumes are on lost nodes: those that stay there, and those
+// that cannot be scheduled.
+func (nc *nodeController) reconcileVolumes(ctx context.Context, judged map[string]judgement, lost map[string][]lostPod) {
+	for node, pods := range lost {
+		for _, pod := range pods {
+			if j := judged[node]; pod.action != stay || !j.lost || j.verdict == VerdictStall {
+				continue
+			}
+			// Its toleration says how long the pod waits before it may start empty.
+			toleration, _ := tolerates(pod.Pod, corev1.TaintNodeUnreachable)
+			left := judged[node].silent.Add(toleration).Sub(nc.work.now)
+			if left > 0 {
+				nc.work.requeueAfter(left)
+				continue
+			}
+			for _, claim := range nc.view.localClaims(pod.Pod) {
+				nc.reconcileStrandedClaim(ctx, pod.Pod, claim, []string{node}, judged)
+			}
+		}
+	}
 	before := nc.stranded
 	nc.stranded = map[strandedClaim]bool{}
 	for _, pod := range nc.view.podsOf(byUnplaced, unplaced) {
@@ -156,8 +189,7 @@ func (nc *nodeController) reconcileStrandedClaim(ctx context.Context, pod *corev
 
 // givesUp reports whether a claim may be deleted automatically.
 func (nc *nodeController) givesUp(pod *corev1.Pod, claim *corev1.PersistentVolumeClaim, lost []string, judged map[string]judgement) bool {
-	class, _ := nc.view.classes.Get(volumehelpers.GetPersistentVolumeClaimClass(claim)) // nil if the claim has no class
-	if !nc.primary || !startsEmpty(claim, class) || !isRecreated(claim, pod) {
+	if !nc.primary || !nc.view.startsEmpty(claim) || !isRecreated(claim, pod) {
 		return false
 	}
 	for _, name := range lost {

@@ -51,6 +51,7 @@ func (t *term) runScheduler(ctx context.Context) error {
 		return fmt.Errorf("configure scheduler: %w", err)
 	}
 	defer configz.Delete(schedulerConfigz)
+	addPlacementRules(scheduler, config.InformerFactory)
 	return schedapp.Run(ctx, config, scheduler)
 }
 

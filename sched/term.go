@@ -136,6 +136,7 @@ func (t *term) controllers(clients leaderClients) map[string]func(context.Contex
 	}
 	if t.cfg.Nodes != nil {
 		controllers["nodes"] = func(ctx context.Context) error { return t.runNodeController(ctx, clients.watching, toNodes) }
+		controllers["pods"] = func(ctx context.Context) error { return t.runFiltered(ctx, clients.watching) }
 	}
 	if t.cfg.Component != nil {
 		controllers["side"] = func(ctx context.Context) error { return fanOut(ctx, t.cfg.Component.Changed, toNodes) }

@@ -149,9 +149,18 @@ func lostPods(s node.Status, now time.Time) (lines []string) {
 		if n.Replacing > 0 {
 			lines = append(lines, fmt.Sprintf("%s: %d to be replaced on other nodes", n.Name, n.Replacing))
 		}
+		if n.Substituted > 0 {
+			lines = append(lines, fmt.Sprintf("%s: %d have substitutes on other nodes", n.Name, n.Substituted))
+		}
+		if n.Staying > 0 {
+			lines = append(lines, fmt.Sprintf("%s: %d cannot run elsewhere, and stay", n.Name, n.Staying))
+		}
 		if n.Waiting > 0 {
-			lines = append(lines, fmt.Sprintf("%s: %d wait for the node, for another %s at most: %s",
-				n.Name, n.Waiting, max(0, n.WaitsUntil.Sub(now)).Round(time.Second), n.Why))
+			until := ""
+			if !n.WaitsUntil.IsZero() {
+				until = fmt.Sprintf(", for another %s", max(0, n.WaitsUntil.Sub(now)).Round(time.Second))
+			}
+			lines = append(lines, fmt.Sprintf("%s: %d wait for the node%s: %s", n.Name, n.Waiting, until, n.Why))
 		}
 		if n.WaitingOnce > 0 {
 			lines = append(lines, fmt.Sprintf("%s: %d must not run twice and are not replaced yet: %s", n.Name, n.WaitingOnce, n.WhyOnce))

@@ -134,23 +134,7 @@ func TestMembers(t *testing.T) {
 	checkDeath(t, p, who)
 	startJob(t, p, "job", 3)
 	checkMajority(t, p, who)
-	checkEviction(t, p, who)
 	checkLeft(t, p, who)
-}
-
-// checkEviction checks that a Job's pod is evicted without delay when a single node dies.
-func checkEviction(t *testing.T, p *plane, who *fakeMembership) {
-	t.Helper()
-	who.set(sched.NodeDead, "n2")
-	await(t, "eviction of the Job's pod", func(context.Context) bool {
-		for _, pod := range podsByName(t, p, "job") {
-			if pod.Spec.NodeName == "n2" && pod.DeletionTimestamp == nil {
-				return false
-			}
-		}
-		return true
-	})
-	who.set(sched.NodeAlive, "n2")
 }
 
 // checkDeath checks that a dead node's pods are replaced elsewhere, and that the node is ready and
@@ -213,7 +197,7 @@ func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 		return live == 6
 	})
 	t.Logf("their pods are bound to the remaining node after %s", time.Since(since).Round(time.Millisecond))
-	if who.verdict("n2") != sched.VerdictMassFailure || who.verdict("n3") != sched.VerdictMassFailure {
+	if who.verdict("n2") != sched.VerdictEvict || who.verdict("n3") != sched.VerdictEvict {
 		t.Errorf("verdicts %s, %s", who.verdict("n2"), who.verdict("n3"))
 	}
 	for _, name := range []string{"n2", "n3"} { // give upstream's controller the chance to evict

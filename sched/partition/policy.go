@@ -1,8 +1,8 @@
 // Package partition decides whether a pod may run on both sides of a network partition.
 //
-// The policy comes from the pod, its workload, its namespace or the default for its kind of
-// workload, in this order. An inherited policy is stored in an annotation on the pod, so [Of] needs
-// only the pod. Only [Owners] calls the API.
+// The policy comes from the pod, its workload, its namespace, its volumes or the default for its
+// kind of workload, in this order. What other objects say is stored in annotations on the pod, so
+// [Of] needs only the pod. Only [Owners] calls the API.
 package partition
 
 import (
@@ -22,6 +22,8 @@ type Policy string
 const (
 	Once       Policy = "once"       // only in the primary component
 	Everywhere Policy = "everywhere" // on each side
+	// Pinned is Once, and asks to pin the pod if all its claims are local. [Of] never returns it.
+	Pinned Policy = "pinned"
 )
 
 const (
@@ -45,14 +47,14 @@ func Validate(annotations map[string]string, path *field.Path) (invalid field.Er
 			invalid = append(invalid, field.NotSupported(path.Key(key), value, valid))
 		}
 	}
-	check(Annotation, string(Once), string(Everywhere))
+	check(Annotation, string(Once), string(Everywhere), string(Pinned))
 	check(OnNodeLoss, Wait, StartEmpty)
 	return invalid
 }
 
 // Parse returns the empty Policy for an invalid value. Only an older version can have stored one.
 func Parse(value string) Policy {
-	if p := Policy(value); p == Once || p == Everywhere {
+	if p := Policy(value); p == Once || p == Everywhere || p == Pinned {
 		return p
 	}
 	return ""
@@ -84,10 +86,11 @@ func OfMeta(pod metav1.Object, hasClaims bool) Policy {
 	if _, static := pod.GetAnnotations()[corev1.MirrorPodAnnotationKey]; static {
 		return Everywhere
 	}
-	if chosen := Chosen(pod); chosen != "" {
-		return chosen
+	chosen := Chosen(pod)
+	if chosen == Everywhere {
+		return Everywhere
 	}
-	if len(ExclusiveClaims(pod)) > 0 {
+	if chosen != "" || len(ExclusiveClaims(pod)) > 0 {
 		return Once
 	}
 	owner := Owner(pod)

@@ -1,0 +1,138 @@
+package sched
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/client-go/kubernetes"
+	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/cache"
+	"k8s.io/client-go/tools/clientcmd"
+	"k8s.io/controller-manager/pkg/clientbuilder"
+
+	"github.com/mootkube/moot/sched/partition"
+)
+
+var errReturning = errors.New("its node is back, and the pod may be ready again in a moment")
+
+// replicaClients returns a function that creates the client of a controller for replicas. As
+// upstream, each acts as the service account of its name.
+func (t *term) replicaClients(taken takenOver, pods cache.SharedIndexInformer) (func(name string) (kubernetes.Interface, error), error) {
+	if err := pods.AddIndexers(cache.Indexers{byOwner: func(obj any) ([]string, error) { return ownerOf(obj), nil }}); err != nil {
+		return nil, fmt.Errorf("index pods by owner: %w", err)
+	}
+	path, err := t.termKubeconfig(t.cfg.Controllers, "replicas")
+	if err != nil {
+		return nil, err
+	}
+	config, err := clientcmd.BuildConfigFromFlags("", path)
+	if err != nil {
+		return nil, fmt.Errorf("load kubeconfig of the controllers: %w", err)
+	}
+	config.DisableCompression, config.ContentType = true, taken.connection.ContentType
+	config.QPS, config.Burst = taken.connection.QPS, int(taken.connection.Burst)
+	root, err := kubernetes.NewForConfig(config)
+	if err != nil {
+		return nil, fmt.Errorf("create client of the controllers: %w", err)
+	}
+	builder := clientbuilder.NewDynamicClientBuilder(rest.AnonymousClientConfig(config), root.CoreV1(), metav1.NamespaceSystem)
+	rules := replicaRules{pods: pods.GetIndexer(), members: t.cfg.Nodes}
+	return func(name string) (kubernetes.Interface, error) {
+		client, err := builder.Client(name)
+		if err != nil {
+			return nil, fmt.Errorf("create client of %s: %w", name, err)
+		}
+		return replicaClient{client, rules}, nil
+	}, nil
+}
+
+// replicaRules applies the rules of substitutes to the writes of a controller for replicas.
+type replicaRules struct {
+	pods    cache.Indexer
+	members func() []NodeHealth
+}
+
+// siblings returns the live pods of the same owner.
+func (r replicaRules) siblings(pod *corev1.Pod) []*corev1.Pod {
+	owner := partition.Owner(pod)
+	if owner == nil {
+		return nil
+	}
+	return slices.DeleteFunc(podsOf(r.pods, byOwner, string(owner.UID)), func(p *corev1.Pod) bool {
+		return p.DeletionTimestamp != nil || hasEnded(p) && !isSubstituted(p)
+	})
+}
+
+// markSubstitute annotates a new pod if its owner has an original without a substitute.
+func (r replicaRules) markSubstitute(pod *corev1.Pod) {
+	uncovered, node := 0, ""
+	for _, sibling := range r.siblings(pod) {
+		if isSubstituted(sibling) {
+			uncovered, node = uncovered+1, max(node, sibling.Spec.NodeName)
+		} else if isSubstitute(sibling) {
+			uncovered--
+		}
+	}
+	if uncovered > 0 {
+		metav1.SetMetaDataAnnotation(&pod.ObjectMeta, partition.SubstituteFor, node)
+	}
+}
+
+// checkDelete refuses to delete a pod instead of a substitute only because the other side of a
+// partition has marked it as not ready. The leader is about to undo that.
+func (r replicaRules) checkDelete(namespace, name string) error {
+	obj, _, _ := r.pods.GetByKey(cache.NewObjectName(namespace, name).String()) // this store has no errors
+	pod, ok := obj.(*corev1.Pod)
+	if !ok || !isMarkedUnready(pod) || isSubstitute(pod) {
+		return nil
+	}
+	isBack := func(m NodeHealth) bool {
+		return m.Name == pod.Spec.NodeName && m.State == NodeAlive && restorePod(pod, m.StartTime) != nil
+	}
+	if slices.ContainsFunc(r.members(), isBack) && slices.ContainsFunc(r.siblings(pod), isSubstitute) {
+		return errReturning
+	}
+	return nil
+}
+
+// These three types put [replicaRules] in front of a client's calls for pods.
+type (
+	replicaClient struct {
+		kubernetes.Interface
+		rules replicaRules
+	}
+	replicaCore struct {
+		typedcorev1.CoreV1Interface
+		rules replicaRules
+	}
+	replicaPods struct {
+		typedcorev1.PodInterface
+		rules     replicaRules
+		namespace string
+	}
+)
+
+func (c replicaClient) CoreV1() typedcorev1.CoreV1Interface {
+	return replicaCore{c.Interface.CoreV1(), c.rules}
+}
+
+func (c replicaCore) Pods(namespace string) typedcorev1.PodInterface {
+	return replicaPods{c.CoreV1Interface.Pods(namespace), c.rules, namespace}
+}
+
+func (p replicaPods) Create(ctx context.Context, pod *corev1.Pod, options metav1.CreateOptions) (*corev1.Pod, error) {
+	p.rules.markSubstitute(pod)
+	return p.PodInterface.Create(ctx, pod, options)
+}
+
+func (p replicaPods) Delete(ctx context.Context, name string, options metav1.DeleteOptions) error {
+	if err := p.rules.checkDelete(p.namespace, name); err != nil {
+		return err
+	}
+	return p.PodInterface.Delete(ctx, name, options)
+}
