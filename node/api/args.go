@@ -8,8 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/mootkube/moot/node/api/admit"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/spf13/pflag"
+	"k8s.io/apiserver/pkg/admission"
 	"k8s.io/apiserver/pkg/features"
 	utilfeature "k8s.io/apiserver/pkg/util/feature"
 	cliflag "k8s.io/component-base/cli/flag"
@@ -116,6 +118,8 @@ func (c *Config) options() (*options.ServerRunOptions, error) {
 	}
 	// Do not use the flag for this, because a user's --authentication-config may allow some paths.
 	opts.Authentication.Anonymous.Allow = opts.Authentication.Anonymous.FlagsSet && opts.Authentication.Anonymous.Allow
+	plugins := opts.Admission.GenericAdmission
+	plugins.Decorators = append(plugins.Decorators, admission.DecoratorFunc(admit.BypassFailedWebhooks))
 	if err := opts.GenericServerRunOptions.ComponentGlobalsRegistry.Set(); err != nil {
 		return nil, fmt.Errorf("--apiserver-arg feature-gates: %w", err)
 	}

@@ -23,8 +23,11 @@ import (
 	"github.com/mootkube/moot/sched/partition"
 )
 
-// controllerPrefix begins the user names of upstream's controllers.
-const controllerPrefix = serviceaccount.ServiceAccountUsernamePrefix + metav1.NamespaceSystem + ":"
+const (
+	// controllerPrefix begins the user names of upstream's controllers.
+	controllerPrefix = serviceaccount.ServiceAccountUsernamePrefix + metav1.NamespaceSystem + ":"
+	nodeController   = controllerPrefix + "node-controller"
+)
 
 // needsPrimary reports whether a request decides about something that must not run twice.
 func (p *Plugin) needsPrimary(ctx context.Context, a admission.Attributes) bool {
@@ -37,9 +40,9 @@ func (p *Plugin) needsPrimary(ctx context.Context, a admission.Attributes) bool 
 	case *core.Pod:
 		return isOnce(o) && (creates || isController(who) && disrupts(a, o))
 	case *core.Binding:
-		return p.isOncePod(ctx, a.GetNamespace(), o.Name)
+		return p.isOncePod(ctx, a.GetNamespace(), o.Name, o.Annotations)
 	case *policy.Eviction:
-		return isController(who) && p.isOncePod(ctx, a.GetNamespace(), o.Name)
+		return isController(who) && p.isOncePod(ctx, a.GetNamespace(), o.Name, nil)
 	case *batch.Job: // otherwise it would fail for good when the fence stops its pods
 		return byJobs && p.isOnceWorkload(ctx, o, &o.Spec.Template)
 	case *batch.CronJob:
@@ -81,13 +84,24 @@ func isOnce(pod *core.Pod) bool {
 	return partition.OfMeta(pod, hasClaims) == partition.Once
 }
 
-// isOncePod returns false for a pod that cannot be read, because the request will fail anyway.
-func (p *Plugin) isOncePod(ctx context.Context, namespace, name string) bool {
+// isOncePod reports whether a pod must not run twice, once it has the additional annotations. It
+// returns false for a pod that cannot be read, because the request will fail anyway.
+func (p *Plugin) isOncePod(ctx context.Context, namespace, name string, annotations map[string]string) bool {
+	pod := p.pod(ctx, namespace, name)
+	return pod != nil && (partition.Of(pod) == partition.Once ||
+		annotations[partition.ExclusiveAnnotation] != "" && partition.Chosen(pod) != partition.Everywhere)
+}
+
+// pod returns nil for a pod that cannot be read.
+func (p *Plugin) pod(ctx context.Context, namespace, name string) *corev1.Pod {
 	pod, err := p.pods.Pods(namespace).Get(name)
 	if err != nil {
 		pod, err = p.cfg.Client.CoreV1().Pods(namespace).Get(ctx, name, metav1.GetOptions{})
 	}
-	return err == nil && partition.Of(pod) == partition.Once
+	if err != nil {
+		return nil
+	}
+	return pod
 }
 
 // isOnceWorkload reports whether a workload whose default policy is once has that policy. Pass the
@@ -95,7 +109,7 @@ func (p *Plugin) isOncePod(ctx context.Context, namespace, name string) bool {
 func (p *Plugin) isOnceWorkload(ctx context.Context, workload metav1.Object, templates ...metav1.Object) bool {
 	for _, object := range append(templates, workload) {
 		if chosen := partition.Annotated(object); chosen != "" {
-			return chosen == partition.Once
+			return chosen != partition.Everywhere
 		}
 	}
 	return p.inherit(ctx, workload) != partition.Everywhere
@@ -148,5 +162,5 @@ func (p *Plugin) takesOnceLease(ctx context.Context, a admission.Attributes, lea
 	if chosen == "" {
 		chosen = p.inherit(ctx, &metav1.ObjectMeta{Namespace: lease.Namespace})
 	}
-	return chosen == partition.Once
+	return chosen != "" && chosen != partition.Everywhere
 }
