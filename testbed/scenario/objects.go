@@ -189,7 +189,10 @@ func (s *space) scale(ctx context.Context, via, name string, replicas int) error
 	return nil
 }
 
-// pods lists a Deployment's pods that are not terminating.
+// substituted is the annotation of a pod that its owner does not count, because it has a substitute.
+const substituted = "moot.local/substituted"
+
+// pods lists the pods that a workload counts as its replicas.
 func (s *space) pods(ctx context.Context, via, name string) ([]corev1.Pod, error) {
 	c, err := s.Client(via)
 	if err != nil {
@@ -200,7 +203,7 @@ func (s *space) pods(ctx context.Context, via, name string) ([]corev1.Pod, error
 		return nil, fmt.Errorf("list pods of %s on %s: %w", name, via, err)
 	}
 	return slices.DeleteFunc(all.Items, func(p corev1.Pod) bool {
-		return p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodFailed || p.Status.Phase == corev1.PodSucceeded
+		return p.DeletionTimestamp != nil || p.Annotations[substituted] != "" || p.Status.Phase == corev1.PodFailed || p.Status.Phase == corev1.PodSucceeded
 	}), nil
 }
 
