@@ -276,17 +276,19 @@ func (nc *nodeController) markPods(ctx context.Context, m NodeHealth, judged map
 	spare := map[types.UID]bool{} // by owner
 	isSpare := func(pod *corev1.Pod) bool {
 		owner := partition.Owner(pod)
-		if owner == nil {
+		if owner == nil || j.withdraw == withdrawNone || j.withdraw < withdrawSpare && !isReplica(pod) {
 			return false
 		}
 		if _, known := spare[owner.UID]; !known {
-			spare[owner.UID] = slices.ContainsFunc(nc.view.podsOf(byOwner, string(owner.UID)), func(p *corev1.Pod) bool { return serves(p, judged) })
+			spare[owner.UID] = slices.ContainsFunc(nc.view.podsOf(byOwner, string(owner.UID)), func(p *corev1.Pod) bool {
+				return serves(p, judged) && (j.withdraw > withdrawReplaced || isSubstitute(p))
+			})
 		}
 		return spare[owner.UID]
 	}
 	for _, pod := range nc.view.podsOf(index, m.Name) {
 		switch {
-		case j.withdraw == withdrawAll, (j.withdraw == withdrawSpare || j.withdraw == withdrawReplicas && isReplica(pod)) && isSpare(pod):
+		case j.withdraw == withdrawAll || isSpare(pod):
 			nc.patchPod(ctx, pod, "mark pod as not ready", markPodUnready(pod, m.StartTime))
 		case !j.planned && slices.Contains([]Verdict{VerdictKeep, VerdictWait, VerdictStall}, j.verdict):
 			nc.patchPod(ctx, pod, "mark pod as ready again", restorePod(pod, m.StartTime))

@@ -18,19 +18,22 @@ type rules struct {
 const (
 	// wakeSettles is how long after a pause of this process all members count as suspect at most.
 	wakeSettles = 2 * time.Second
+	// sideSettles is how long a side may still count as primary after it has lost members.
+	sideSettles = 10 * time.Second
 	// longestRestart limits announced restarts. Their end is given by the member's clock, which may
 	// be wrong.
 	longestRestart = 2 * time.Minute
 )
 
 // withdrawal says which pods of a node the leader marks as not ready. These marks survive a merge
-// for a moment, so the less certain a side is, the fewer it makes. Each node's Service proxy avoids
-// unreachable pods regardless.
+// for a moment, so the less certain a side is, the fewer it makes: the marks of two sides together
+// must not empty a Service. Each node's Service proxy avoids unreachable pods regardless.
 type withdrawal int
 
 const (
 	withdrawNone     withdrawal = iota
-	withdrawReplicas            // pods of a ReplicaSet that has a ready pod on a healthy node
+	withdrawReplaced            // pods whose owner has a ready substitute on a healthy node
+	withdrawReplicas            // pods of a ReplicaSet that has any ready pod on a healthy node
 	withdrawSpare               // pods of any owner that has one
 	withdrawAll
 )
@@ -60,15 +63,12 @@ func (j judgement) isHealthy() bool {
 	return j.withdraw == withdrawNone && j.silent.IsZero() && j.verdict != VerdictSuspect
 }
 
-// isOff reports whether nothing shows that the node's pods still run.
-func (j judgement) isOff() bool { return j.verdict == VerdictEvict || j.planned }
-
 // judge decides what happens to every member. confirmed lists the nodes that a leader has declared
 // dead before. It comes from the Node objects, so a new leader knows what the previous one did. All
 // times are when this node noticed a change; none is read from an object.
 func judge(now time.Time, r rules, members []NodeHealth, confirmed map[string]bool) map[string]judgement {
 	out := make(map[string]judgement, len(members))
-	present, silent := 0, 0
+	majority := reachesMost(members)
 	for _, m := range members {
 		m = afterRestart(now, m)
 		var j judgement
@@ -77,9 +77,11 @@ func judge(now time.Time, r rules, members []NodeHealth, confirmed map[string]bo
 			out[m.Name] = judgement{verdict: VerdictRemove}
 			continue
 		case NodeDead:
-			j = r.judgeDead(now, m, confirmed[m.Name])
+			j = r.judgeDead(now, m, confirmed[m.Name], majority)
 		case NodeSuspect:
-			j = judgement{verdict: VerdictSuspect, withdraw: withdrawReplicas}
+			if j.verdict = VerdictSuspect; majority {
+				j.withdraw = withdrawReplicas
+			}
 		case NodeStalled:
 			j = r.judgeStalled(now, m)
 		case NodeRestarting:
@@ -92,17 +94,23 @@ func judge(now time.Time, r rules, members []NodeHealth, confirmed map[string]bo
 			j.withdraw = max(j.withdraw, withdrawSpare)
 		}
 		out[m.Name] = j
-		if present++; m.State == NodeSuspect || m.State == NodeDead {
-			silent++
-		}
-	}
-	for name, j := range out {
-		if j.verdict == VerdictSuspect && !j.planned && 2*silent > present {
-			j.withdraw = withdrawNone // this node may be the one that is cut off
-			out[name] = j
-		}
 	}
 	return out
+}
+
+// reachesMost reports whether this side has more than half of the members. No other side then has.
+func reachesMost(members []NodeHealth) bool {
+	lead := 0
+	for _, m := range members {
+		switch m.State {
+		case NodeLeft:
+		case NodeSuspect, NodeDead:
+			lead--
+		default:
+			lead++
+		}
+	}
+	return lead > 0
 }
 
 // afterRestart returns m, marked as dead if its announced restart is overdue. The time counts from
@@ -138,8 +146,11 @@ func (r rules) judgeStalled(now time.Time, m NodeHealth) judgement {
 	return judgement{verdict: VerdictStall, lost: true, withdraw: withdrawSpare, silent: lost, patience: r.evictionDelay}
 }
 
-func (r rules) judgeDead(now time.Time, m NodeHealth, confirmed bool) judgement {
-	j := judgement{verdict: VerdictExpect, lost: true, withdraw: withdrawReplicas}
+func (r rules) judgeDead(now time.Time, m NodeHealth, confirmed, majority bool) judgement {
+	j := judgement{verdict: VerdictExpect, lost: true, withdraw: withdrawReplaced}
+	if majority {
+		j.withdraw = withdrawReplicas
+	}
 	settled, awake, started := r.woke.Add(min(wakeSettles, r.wakeGrace)), r.woke.Add(r.wakeGrace), m.Since.Add(r.startupGrace)
 	switch {
 	case now.Before(settled): // the others may have been paused too, or have not noticed that this node is back
@@ -154,6 +165,10 @@ func (r rules) judgeDead(now time.Time, m NodeHealth, confirmed bool) judgement 
 	j.verdict, j.silent = VerdictEvict, m.silentSince()
 	all := j.silent.Add(r.evictionDelay)
 	if !r.primarySince.IsZero() {
+		if sure := j.silent.Add(sideSettles); !majority && now.Before(sure) {
+			j.until = sure
+			return j
+		}
 		j.withdraw, all = withdrawSpare, j.silent.Add(r.stallGrace)
 	}
 	if j.until = all; !now.Before(all) {

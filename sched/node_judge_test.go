@@ -66,12 +66,14 @@ func TestJudge(t *testing.T) {
 	}{
 		{"all well", testRules, "n1 alive n2 alive n3 alive", ""},
 		{"one is silent", testRules, "n1 alive n2 suspect@-1 n3 alive", "n2:doubt/replicas"},
-		{"one of two is silent", testRules, "n1 alive n2 suspect", "n2:doubt/replicas"},
+		{"one of two is silent", testRules, "n1 alive n2 suspect", "n2:doubt"},
 		{"most are silent", testRules, "n1 alive n2 suspect@-1 n3 suspect@-1.5", "n2:doubt n3:doubt"},
 		{"one dies", testRules, "n1 alive n2 dead@-1 silent@-4 n3 alive", "n2:evict!/spare@-4"},
 		{"dead for long", testRules, "n1 alive n2 dead@-50 n3 alive", "n2:evict!/all@-50"},
-		{"the last of three", minority, "n1 alive n2 dead@-50 n3 dead@-3", "n2:evict!/replicas@-50 n3:evict!/replicas@-3"},
-		{"the last of three, for long", minority, "n1 alive n2 dead@-300 n3 dead@-299", "n2:evict!/all@-300 n3:evict!/replicas@-299"},
+		{"the last of three", minority, "n1 alive n2 dead@-50 n3 dead@-3", "n2:evict!/replaced@-50 n3:evict!/replaced@-3"},
+		{"one of two, perhaps not primary any more", testRules, "n1 alive n2 dead@-9", "n2:evict!/replaced@-9"},
+		{"one of two, still primary", testRules, "n1 alive n2 dead@-10", "n2:evict!/spare@-10"},
+		{"the last of three, for long", minority, "n1 alive n2 dead@-300 n3 dead@-299", "n2:evict!/all@-300 n3:evict!/replaced@-299"},
 		{"stalled", testRules, "n1 alive n2 stalled@-48 silent@-49", "n2:stall"},
 		{"stalled for long", testRules, "n1 alive n2 stalled@-900", "n2:stall!/spare@-850"},
 		{"restarting", testRules, "n1 alive n2 restarting@-10 until@50 n3 alive", "n2:wait"},
@@ -83,9 +85,9 @@ func TestJudge(t *testing.T) {
 		{"not ready", testRules, "n1 alive n2 alive not-ready@-3", "n2:keep@-3"},
 		{"shutting down", testRules, "n1 alive n2 alive shutdown@-1", "n2:keep/spare@-1"},
 		{"shut down, and not heard of since", testRules, "n1 alive n2 dead unheard shutdown", "n2:expect!/spare@0"},
-		{"not heard of yet", testRules, "n1 alive n2 dead@-20 unheard", "n2:expect!/replicas"},
+		{"not heard of yet", testRules, "n1 alive n2 dead@-20 unheard", "n2:expect!/replaced"},
 		{"not heard of for long", testRules, "n1 alive n2 dead@-61 unheard", "n2:evict!/all@-61"},
-		{"not heard of, but dead for the last leader", testRules, "n1 alive n2 dead@-1 unheard confirmed", "n2:evict!/spare@-1"},
+		{"not heard of, but dead for the last leader", testRules, "n1 alive n2 dead@-1 unheard confirmed", "n2:evict!/replaced@-1"},
 	} {
 		members, confirmed := parseMembers(t, tt.members)
 		judged := judge(at(0), tt.rules, members, confirmed)
@@ -108,7 +110,7 @@ func show(judged map[string]judgement) string {
 		if j.lost {
 			text += "!"
 		}
-		text += []string{"", "/replicas", "/spare", "/all"}[j.withdraw]
+		text += []string{"", "/replaced", "/replicas", "/spare", "/all"}[j.withdraw]
 		if !j.silent.IsZero() {
 			text += fmt.Sprintf("@%g", j.silent.Sub(at(0)).Seconds())
 		}

@@ -59,7 +59,7 @@ func judgeOnce(name string, j judgement, side Side, overdue time.Time) onceJudge
 		once.why = "the kubelet is down, but the pods may be running"
 	case !once.fenced:
 		once.why = "the node's run lease has not ended"
-	case j.isOff():
+	case j.verdict == VerdictEvict || j.planned:
 		once.lost = j.silent
 	default:
 		once.lost, once.why = overdue, cmp.Or(j.why, "the node is alive, and may return to the primary side")

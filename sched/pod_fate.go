@@ -78,7 +78,7 @@ func (r rules) fateOf(pod *corev1.Pod, facts podFacts, j judgement) fate {
 		return fate{}
 	case r.primarySince.IsZero() || !j.lost && !j.planned: // upstream evicts from a node that is only not ready
 		return waitingFate(pod, j)
-	case j.isOff() && (facts.abandoned || facts.blocks && !once || keepsSuccessorOut(pod)):
+	case j.verdict == VerdictEvict && (facts.abandoned || facts.blocks && !once || keepsSuccessorOut(pod)):
 		return fate{replace, due}
 	case terminating:
 		return fate{}

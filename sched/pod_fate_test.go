@@ -68,7 +68,7 @@ func TestFates(t *testing.T) {
 			"stalled", testRules, podFacts{blocks: true}, judgement{verdict: VerdictStall, lost: true, silent: at(50), patience: 5 * time.Minute},
 			"web:substitute@350 hidden:evict@380 bare:evict@350 cache:evict@350",
 		},
-		{"shutting down", testRules, podFacts{}, judgement{verdict: VerdictWait, planned: true, silent: at(0)}, "web:substitute@0 hidden:evict@300 bare:evict@300 cache:replace@0"},
+		{"shutting down", testRules, podFacts{}, judgement{verdict: VerdictWait, planned: true, silent: at(0)}, "web:substitute@0 hidden:evict@300 bare:evict@300 cache:evict@300"},
 	} {
 		if got := showFates(tt.rules, pods, tt.facts, tt.j); got != tt.want {
 			t.Errorf("%s:\ngot  %s\nwant %s", tt.name, got, tt.want)

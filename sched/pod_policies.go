@@ -204,7 +204,7 @@ func (p *policies) pinOf(ctx context.Context, pod *corev1.Pod, lookup partition.
 		return "", true
 	case chosen == partition.Pinned:
 		return partition.JoinClaims(claims), true
-	case slices.ContainsFunc(local, p.view.startsEmpty) || partition.IsCustom(partition.Owner(pod)):
+	case slices.ContainsFunc(local, p.view.startsEmpty) || partition.Owner(pod) == nil || partition.IsCustom(partition.Owner(pod)):
 		return "", true
 	}
 	object, _ := lookup(ctx, pod.Namespace, *partition.Owner(pod)) // nil after an error

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
@@ -70,15 +71,18 @@ func (r replicaRules) siblings(pod *corev1.Pod) []*corev1.Pod {
 
 // markSubstitute annotates a new pod if its owner has an original without a substitute.
 func (r replicaRules) markSubstitute(pod *corev1.Pod) {
-	uncovered, node := 0, ""
+	uncovered, total := map[string]int{}, 0 // by node
 	for _, sibling := range r.siblings(pod) {
 		if isSubstituted(sibling) {
-			uncovered, node = uncovered+1, max(node, sibling.Spec.NodeName)
+			uncovered[sibling.Spec.NodeName]++
+			total++
 		} else if isSubstitute(sibling) {
-			uncovered--
+			uncovered[sibling.Annotations[partition.SubstituteFor]]--
+			total--
 		}
 	}
-	if uncovered > 0 {
+	if total > 0 {
+		node := slices.MaxFunc(slices.Sorted(maps.Keys(uncovered)), func(a, b string) int { return uncovered[a] - uncovered[b] })
 		metav1.SetMetaDataAnnotation(&pod.ObjectMeta, partition.SubstituteFor, node)
 	}
 }

@@ -99,6 +99,13 @@ func isKeptOutOfZone(pod *corev1.Pod) bool {
 		})
 }
 
+func (v *view) hasScheduledSubstitute(original *corev1.Pod) bool {
+	owner := partition.Owner(original)
+	return owner != nil && slices.ContainsFunc(v.podsOf(byOwner, string(owner.UID)), func(pod *corev1.Pod) bool {
+		return !isOver(pod) && isSubstitute(pod) && pod.Spec.NodeName != ""
+	})
+}
+
 // hideOriginal queues the annotation that makes the pod's owner start a substitute. The annotation
 // is in the store, so that it also holds for the next leader and for the other side after a merge.
 func (nc *nodeController) hideOriginal(ctx context.Context, pod *corev1.Pod) {
@@ -116,8 +123,9 @@ func (nc *nodeController) reconcileSubstitutes(ctx context.Context, now time.Tim
 		if j := judged[pod.Spec.NodeName]; j.verdict != VerdictKeep || !j.isHealthy() {
 			continue
 		}
-		// Owners delete pods that are not ready first.
-		if left := nc.cfg.ReturnGrace - now.Sub(nc.returned.since(pod.UID, now)); left > 0 && podReady(pod).Status != corev1.ConditionTrue {
+		// Owners delete unscheduled pods first, and then those that are not ready.
+		left := nc.cfg.ReturnGrace - now.Sub(nc.returned.since(pod.UID, now))
+		if left > 0 && podReady(pod).Status != corev1.ConditionTrue && nc.view.hasScheduledSubstitute(pod) {
 			nc.work.requeueAfter(left)
 			continue
 		}

@@ -21,7 +21,8 @@ import (
 //   - No pod goes to a node that is lost or shuts down, even if it tolerates the taints. It would
 //     be replaced there at once, again and again.
 //   - All pods of an exclusive claim share one node, because that node has the claim's lock.
-//   - A substitute preempts no pod.
+//   - A substitute preempts no pod, and does not start beside an original on a node that is back.
+//     The two could share files there.
 func addPlacementRules(s *scheduler.Scheduler, factory informers.SharedInformerFactory) {
 	claims, volumes := factory.Core().V1().PersistentVolumeClaims().Lister(), factory.Core().V1().PersistentVolumes().Lister()
 	schedule := s.SchedulePod
@@ -95,6 +96,11 @@ func (p *placement) refuses(pod *corev1.Pod, node fwk.NodeInfo) (why string) {
 		return ""
 	case nodeReady(node.Node()).Status == corev1.ConditionUnknown || isShuttingDown(node.Node()):
 		return "node(s) were lost or shutting down"
+	case owner != nil && isSubstitute(pod) && slices.ContainsFunc(node.GetPods(), func(other fwk.PodInfo) bool {
+		original := other.GetPod()
+		return isSubstituted(original) && slices.Contains(ownerOf(original), string(owner.UID))
+	}):
+		return "node(s) had the pod's original"
 	case slices.ContainsFunc(p.claimsInUse, func(key string) bool { return !usesClaim(node, key) }):
 		return "node(s) were not the node that uses the pod's ReadWriteOnce claim"
 	}

@@ -51,6 +51,7 @@ func TestFaultsDoNoHarm(t *testing.T) {
 		{"only the primary side deletes", time.Second, b.primaryDeletes},
 		{"a stalled node keeps its pods", time.Hour, b.stall},
 		{"a shutdown ignores tolerations", time.Hour, b.shutdown},
+		{"a substitute does not join its original", time.Hour, b.sameNode},
 		{"no loops", time.Hour, b.noLoops},
 		{"a webhook is down", time.Hour, b.webhookIsDown},
 		{"a substitute preempts nothing", time.Hour, b.noPreemption},
@@ -303,6 +304,17 @@ func (b *harmBed) shutdown(t *testing.T) {
 	substitute := b.awaitSubstitute(t, original)
 	taint("")
 	b.awaitSame(t, substitute, "deleted", isDeleted)
+	b.untouched(t, original)
+}
+
+// sameNode reboots the only node on which a pod can run.
+func (b *harmBed) sameNode(t *testing.T) {
+	original := b.start(t, "ReplicaSet", podOn("web", "n2", func(s *corev1.PodSpec) { s.NodeSelector = map[string]string{corev1.LabelHostname: "n2"} }))
+	b.lose(t, "n2")
+	substitute := b.awaitPod(t, "web", "a substitute", func(pod *corev1.Pod) bool { return pod.UID != original.UID })
+	original = b.patchStatus(t, original, `{"status":{"conditions":[{"type":"Ready","status":"False"}]}}`)
+	b.who.set(sched.NodeAlive, "n2")
+	b.awaitGone(t, substitute) // it would be terminating if it had been bound
 	b.untouched(t, original)
 }
 

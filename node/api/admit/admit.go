@@ -88,8 +88,9 @@ func (p *Plugin) annotateNew(ctx context.Context, pod *core.Pod) {
 	}
 	annotate(&pod.ObjectMeta, partition.Inherited, string(p.inherit(ctx, pod)))
 	annotate(&pod.ObjectMeta, partition.ExclusiveAnnotation, p.exclusive(ctx, pod.Namespace, pod.Spec.NodeName, claims))
-	annotate(&pod.ObjectMeta, partition.PinnedAnnotation, "")
-	annotate(&pod.ObjectMeta, partition.Substituted, "")
+	for _, key := range []string{partition.PinnedAnnotation, partition.Substituted, partition.MovedFrom} {
+		delete(pod.Annotations, key)
+	}
 }
 
 // annotate sets an annotation, or deletes it if the value is empty.
