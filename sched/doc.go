@@ -23,31 +23,25 @@
 // decides what happens to each node, and nodeController writes the difference. All lasting state is
 // in the API objects, so the next leader continues where the last one stopped.
 //
-//	member           Node object         its pods
-//	alive            ready               as their kubelet reports
-//	suspect          unchanged           leave the endpoints at once
-//	restarting       tainted             unchanged
-//	dead             not ready           leave the endpoints and move
-//	  mass failure   not ready, tainted  move if they may run twice, else wait
-//	  unconfirmed    not ready, tainted  wait
-//	left             deleted             deleted
+//	member         Node object         its pods
+//	alive          ready               as their kubelet reports
+//	suspect        unchanged           spare replicas leave the endpoints
+//	restarting     tainted             unchanged
+//	stalled        tainted             unchanged for 50 s; replaced after 350 s
+//	dead           not ready           leave the endpoints and are replaced
+//	  unconfirmed  not ready, tainted  wait
+//	left           deleted             deleted
 //
-// The leader itself replaces pods that may run twice, such as those of ReplicaSets, when their
-// toleration for the lost node has expired. The time counts from the member's death, even if
-// another node led then. The rate is limited so that the remaining nodes keep up. Upstream's
-// controllers taint the Node that is not ready and evict all other pods. To make these pods wait,
-// the leader adds its own taint, and hides upstream's taints from the eviction controller while
-// that taint is present.
+// The pure function fateOf then decides about each pod. Tolerations count from the member's death,
+// even if another node led then. The rate is limited so that the remaining nodes keep up.
 //
-// Only the leader moves pods that must not run twice (package partition). It replaces them when the
-// primary component reports their node as fenced, and then deals with their volumes.
-//
-// # Eviction limit
-//
-// When more than half of the members are lost at once, the cause may be a failed link. Pods then
-// wait until enough members are back, or for Config.EvictionDelay. Members that were given up
-// earlier do not count, so consecutive crashes are all handled, down to the last node. One of two
-// nodes is not more than half.
+//   - A pod of a ReplicaSet is annotated as an original. Its controller gets filtered objects in
+//     which that pod has failed, and starts a substitute. Removing the annotation undoes this.
+//   - A pod that must not run twice (package partition) is replaced when the primary component
+//     reports its node as fenced.
+//   - A pod that cannot run elsewhere stays.
+//   - Only the primary side deletes other pods and originals, after Config.EvictionDelay. Upstream's
+//     eviction controller does not see the taint of unreachable nodes.
 //
 // A death is unconfirmed in two cases: for a minute if this node has not seen the member since it
 // started, and for some seconds after this process was paused (see [Pauses]).
