@@ -61,7 +61,7 @@ func runRebalancer(ctx context.Context, cfg *Config, client kubernetes.Interface
 		delay        time.Duration
 	)
 	for pause(ctx, min(rebalancePeriod, max(cfg.RebalanceAfter, rebalanceStep))) {
-		steady, due := r.survey()
+		steady, due, candidates := r.survey()
 		if !steadyBefore.IsSuperset(steady) {
 			r.last = nil // a move that never ended must not block the recovery from a later outage
 		}
@@ -69,7 +69,10 @@ func runRebalancer(ctx context.Context, cfg *Config, client kubernetes.Interface
 			retry, delay = time.Now(), rebalanceRetryFirst
 		}
 		steadyBefore, dueBefore = steady, due
-		if len(due) == 0 || len(steady) < 2 || retry.IsZero() || time.Now().Before(retry) || !r.primary() {
+		if !candidates {
+			retry = time.Time{}
+		}
+		if len(steady) < 2 || retry.IsZero() || time.Now().Before(retry) || !r.primary() {
 			continue
 		}
 		later, err := r.round(ctx)
@@ -111,8 +114,8 @@ func (r *rebalancer) observe() rebalance.Members {
 	return r.steadiness.Members(now, r.cfg.RebalanceAfter)
 }
 
-// survey returns the steady nodes and the pods that are due.
-func (r *rebalancer) survey() (steady sets.Set[string], due sets.Set[types.UID]) {
+// survey returns the steady nodes, the pods that are due, and whether there are any candidates.
+func (r *rebalancer) survey() (steady sets.Set[string], due sets.Set[types.UID], candidates bool) {
 	steady, due = sets.New[string](), sets.New[types.UID]()
 	members := r.observe()
 	for name, ok := range members {
@@ -121,11 +124,13 @@ func (r *rebalancer) survey() (steady sets.Set[string], due sets.Set[types.UID])
 		}
 	}
 	for _, obj := range r.view.pods.List() {
-		if pod := obj.(*corev1.Pod); members.Due(pod) {
+		pod := obj.(*corev1.Pod)
+		candidates = candidates || rebalance.Candidate(pod)
+		if members.Due(pod) {
 			due.Insert(pod.UID)
 		}
 	}
-	return steady, due
+	return steady, due, candidates
 }
 
 // round moves pods until none can be moved now. It reports whether work is left.

@@ -75,41 +75,41 @@ func Plan(ctx context.Context, scheduler Scheduler, c *Cluster) (step Step, err 
 		}
 	}
 	for _, w := range workloads {
-		due := slices.DeleteFunc(slices.Clone(w.pods), func(p *corev1.Pod) bool { return !c.Members.Due(p) })
+		candidates := slices.DeleteFunc(slices.Clone(w.pods), func(p *corev1.Pod) bool { return !Candidate(p) })
 		switch {
-		case len(due) == 0:
+		case len(candidates) == 0:
 			continue
 		case w.set.UID == misjudged:
-			return Step{Stay: due, Later: true}, nil
+			return Step{Stay: candidates, Later: true}, nil
 		case c.Refused[w.set.UID] || w.rolling || !w.complete(c.Members):
 			step.Later = true
 			continue
 		}
-		move, later, err := c.choose(ctx, scheduler, w, due)
+		move, later, err := c.choose(ctx, scheduler, w, candidates)
 		if move != nil || err != nil {
 			return Step{Move: move}, err
 		}
 		if later {
 			step.Later = true
-			continue
+		} else if c.Members.allSteady() {
+			// A pod whose original's node has left stays a candidate, for a machine that joins later.
+			step.Stay = append(step.Stay, slices.DeleteFunc(candidates, func(p *corev1.Pod) bool { return !c.Members[p.Annotations[partition.MovedFrom]] })...)
 		}
-		// A pod whose node has left stays a candidate, for a machine that may join later.
-		step.Stay = append(step.Stay, slices.DeleteFunc(due, func(p *corev1.Pod) bool { return !c.Members[p.Annotations[partition.MovedFrom]] })...)
 	}
 	return step, nil
 }
 
-// choose returns a move for one of a workload's due pods. later means that a pod would go to a node
+// choose returns a move for one of a workload's candidates. later means that a pod would go to a node
 // that is not steady yet.
-func (c *Cluster) choose(ctx context.Context, scheduler Scheduler, w workload, due []*corev1.Pod) (move *Move, later bool, err error) {
+func (c *Cluster) choose(ctx context.Context, scheduler Scheduler, w workload, candidates []*corev1.Pod) (move *Move, later bool, err error) {
 	if len(w.pods) < 2 {
 		return nil, false, nil
 	}
-	slices.SortFunc(due, func(a, b *corev1.Pod) int {
+	slices.SortFunc(candidates, func(a, b *corev1.Pod) int {
 		return cmp.Or(cmp.Compare(w.countOn(b.Spec.NodeName), w.countOn(a.Spec.NodeName)), cmp.Compare(a.Name, b.Name))
 	})
 	tried := map[string]bool{} // replicas on one node get the same answer
-	for _, pod := range due {
+	for _, pod := range candidates {
 		if tried[pod.Spec.NodeName] || !c.movable(pod) {
 			continue
 		}

@@ -154,11 +154,14 @@ func TestPlan(t *testing.T) {
 		"only less load":  {"n1 n2<n3", func(c *Cluster) { c.deploy("other", "other", strings.Repeat("n2 ", 30)) }, "1 1 0, 1 stay"},
 		"the fullest one": {"n1 n1<n3 n2 n2 n2<n3", nil, "2 2 1, 1 stay"},
 
-		"n3 is still away": {piled, func(c *Cluster) { c.Members["n3"], c.Nodes[2].Spec.Unschedulable = false, true }, "4 2 0"},
+		"n3 is still away": {piled, func(c *Cluster) { c.Members["n3"], c.Nodes[2].Spec.Unschedulable = false, true }, "3 3 0"},
 		"n3 has just come": {piled, func(c *Cluster) { c.Members["n3"] = false }, waiting},
-		"both are away":    {piled, func(c *Cluster) { c.Members["n2"], c.Members["n3"] = false, false }, "6 0 0"},
-		"machine replaced": {"n1 n1<old n2 n2<old", nil, "1 2 1"},
-		"n1 is not steady": {piled, func(c *Cluster) { c.Members["n1"] = false }, waiting},
+		"both are away": {piled, func(c *Cluster) {
+			c.Members["n2"], c.Members["n3"], c.Nodes[1].Spec.Unschedulable, c.Nodes[2].Spec.Unschedulable = false, false, true, true
+		}, "6 0 0"},
+		"another node is back": {"n1 n1<n3", func(c *Cluster) { c.Members["n3"], c.Nodes[2].Spec.Unschedulable = false, true }, "1 1 0"},
+		"machine replaced":     {"n1 n1<old n2 n2<old", nil, "1 2 1"},
+		"n1 is not steady":     {piled, func(c *Cluster) { c.Members["n1"] = false }, waiting},
 		"n1 is tainted": {piled, func(c *Cluster) {
 			c.Nodes[0].Spec.Taints = []corev1.Taint{{Key: "example.org/busy", Effect: corev1.TaintEffectNoSchedule}}
 		}, unmoved},

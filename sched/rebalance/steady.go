@@ -1,6 +1,8 @@
 package rebalance
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -52,10 +54,15 @@ func (s Steadiness) Members(now time.Time, after time.Duration) Members {
 // Members says for each member whether it is steady.
 type Members map[string]bool
 
-// Due reports whether a pod replaced one on a node that is steady again. If that node has left the
-// cluster, the pod is due too, because another machine may have taken the node's place.
-func (m Members) Due(pod *corev1.Pod) bool {
-	origin := pod.Annotations[partition.MovedFrom]
-	steady, member := m[origin]
-	return origin != "" && (steady || !member) && pod.DeletionTimestamp == nil && !podutil.IsPodTerminal(pod)
+// Candidate reports whether a pod replaced one on a lost node, and may be moved again.
+func Candidate(pod *corev1.Pod) bool {
+	return pod.Annotations[partition.MovedFrom] != "" && pod.DeletionTimestamp == nil && !podutil.IsPodTerminal(pod)
 }
+
+// Due reports whether a pod is a candidate whose original's node is steady again or has left.
+func (m Members) Due(pod *corev1.Pod) bool {
+	steady, member := m[pod.Annotations[partition.MovedFrom]]
+	return Candidate(pod) && (steady || !member)
+}
+
+func (m Members) allSteady() bool { return !slices.Contains(slices.Collect(maps.Values(m)), false) }

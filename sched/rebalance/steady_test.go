@@ -5,6 +5,15 @@ import (
 	"time"
 )
 
+func TestDue(t *testing.T) {
+	members := Members{"back": true, "away": false}
+	for origin, want := range map[string]bool{"back": true, "away": false, "removed": true, "": false} {
+		if got := members.Due(newPod("web", "web-0", "n1", origin)); got != want {
+			t.Errorf("pod from %q: due is %t, want %t", origin, got, want)
+		}
+	}
+}
+
 func TestSteadiness(t *testing.T) {
 	up := []Member{{Name: "n1", Healthy: true}}
 	for name, test := range map[string]struct {
