@@ -19,10 +19,14 @@ type Limits struct {
 	Memory int64 `json:"memory,omitempty"`
 	// MilliCPU is processor time in thousandths of a core. The node still sees all cores.
 	MilliCPU int `json:"milliCPU,omitempty"`
+	// Weight is the whole cluster's share of a busy host, as a multiple of another program's. The
+	// kernel caps it, on cgroup v2 at 100. Zero means 1.
+	Weight int `json:"weight,omitempty"`
 }
 
 const (
 	minMemory   = 64 << 20
+	maxV2Weight = 10_000
 	minMilliCPU = 10      // the kernel's smallest quota
 	cpuPeriod   = 100_000 // microseconds; the kernel's default
 )
@@ -34,38 +38,47 @@ func (l Limits) valid() error {
 	if l.MilliCPU != 0 && l.MilliCPU < minMilliCPU {
 		return fmt.Errorf("testbed: %d thousandths of a core: want at least %d", l.MilliCPU, minMilliCPU)
 	}
+	if l.Weight < 0 {
+		return fmt.Errorf("testbed: weight %d is negative", l.Weight)
+	}
 	return nil
 }
 
-// apply sets the limits on a node's cgroup.
+// apply sets the limits on a node's cgroup, and the weight on the cluster's.
 func (l Limits) apply(id, node string) error {
-	if l.Memory != 0 {
-		if err := setLimit(id, node, "memory.limit_in_bytes", "memory.max", l.Memory); err != nil {
-			return err
-		}
-	}
-	if l.MilliCPU != 0 {
-		return setLimit(id, node, "cpu.cfs_quota_us", "cpu.max", int64(l.MilliCPU)*cpuPeriod/1000)
-	}
-	return nil
+	quota, weight := int64(l.MilliCPU)*cpuPeriod/1000, int64(l.Weight)
+	return errors.Join(
+		setLimit(id, node, setting{"memory.limit_in_bytes", l.Memory}, setting{"memory.max", l.Memory}),
+		setLimit(id, node, setting{"cpu.cfs_quota_us", quota}, setting{"cpu.max", quota}),
+		setLimit(id, "", setting{"cpu.shares", 1024 * weight}, setting{"cpu.weight", min(100*weight, maxV2Weight)}))
 }
 
-// setLimit writes a value to the hierarchy that has the file's controller.
-func setLimit(id, node, v1File, v2File string, value int64) error {
+// setting is a value for a cgroup's file.
+type setting struct {
+	file  string
+	value int64
+}
+
+// setLimit writes a setting to the hierarchy that has its controller, unless it is zero. Without a
+// node it writes to the cluster's cgroup.
+func setLimit(id, node string, v1, v2 setting) error {
+	if v1.value == 0 {
+		return nil
+	}
 	hs, err := hierarchies()
 	if err != nil {
 		return err
 	}
 	for _, h := range hs {
-		file := v1File
+		s := v1
 		if h.V2 {
-			file = v2File
+			s = v2
 		}
-		if err := writeCgroup(filepath.Join(h.node(id, node), file), strconv.FormatInt(value, 10)); !errors.Is(err, fs.ErrNotExist) {
+		if err := writeCgroup(filepath.Join(h.node(id, node), s.file), strconv.FormatInt(s.value, 10)); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
-	return fmt.Errorf("limit %s: this machine's cgroups have neither %s nor %s", node, v1File, v2File)
+	return fmt.Errorf("set limits: this machine's cgroups have neither %s nor %s", v1.file, v2.file)
 }
 
 // showMemory is a step of the node's init. It covers /proc/meminfo with a copy that fits the limit.

@@ -6,7 +6,7 @@ import (
 )
 
 func TestLimits(t *testing.T) {
-	c := up(t, 1, func(cfg *Config) { cfg.Limits = Limits{Memory: 256 << 20, MilliCPU: 1500} })
+	c := up(t, 1, func(cfg *Config) { cfg.Limits = Limits{Memory: 256 << 20, MilliCPU: 1500, Weight: 2} })
 	check := func() {
 		t.Helper()
 		if got := mustOn(t, c, "n1", "awk '/MemTotal/ { print $2 }' /proc/meminfo"); got != "262144" {
@@ -28,7 +28,7 @@ func TestLimits(t *testing.T) {
 }
 
 func TestInvalidLimits(t *testing.T) {
-	for _, l := range []Limits{{Memory: 512}, {Memory: -1}, {MilliCPU: 1}, {MilliCPU: -1}} {
+	for _, l := range []Limits{{Memory: 512}, {Memory: -1}, {MilliCPU: 1}, {MilliCPU: -1}, {Weight: -1}} {
 		cfg := DefaultConfig("/bed", "/bin")
 		cfg.Limits = l
 		if cfg.Validate() == nil {

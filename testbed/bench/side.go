@@ -30,7 +30,6 @@ type side struct {
 	cluster  *testbed.Cluster
 	initPID  int
 	id       string   // of the cluster, names its cgroups
-	shares   int      // of processor time
 	cgroup   []string // FILE=VALUE
 	results  results
 }
@@ -60,12 +59,13 @@ func newSide(s settings, name string, daemon []string, binaries map[string]strin
 	}
 	cfg := testbed.DefaultConfig(filepath.Join(s.dir, name), bin)
 	cfg.Daemon, cfg.CheckNode = daemon, nil
+	cfg.Limits.Weight = s.shares
 	cluster, err := testbed.New(cfg)
 	if err != nil {
 		return nil, err
 	}
 	return &side{
-		name: name, nodes: 1, cfg: cfg, images: images, cluster: cluster, shares: s.shares, cgroup: s.cgroup,
+		name: name, nodes: 1, cfg: cfg, images: images, cluster: cluster, cgroup: s.cgroup,
 		results: results{starts: map[string][]startResult{}},
 	}, nil
 }
@@ -134,7 +134,7 @@ func (s *side) timed(ctx context.Context, kind string, begin func(context.Contex
 		return true
 	})
 	if err == nil && s.id != "" {
-		err = errors.Join(setShares(s.id, s.shares), setLimits(s.id, s.cgroup))
+		err = setLimits(s.id, s.cgroup)
 	}
 	var times startTimes
 	if err == nil && !started.IsZero() {

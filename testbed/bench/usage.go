@@ -46,19 +46,6 @@ func cgroupCPU(group string) (time.Duration, error) {
 	return time.Duration(n) * time.Microsecond, err
 }
 
-// setShares gives a whole cluster that many times the CPU share of an outside process.
-func setShares(id string, times int) error {
-	group := "moot-testbed-" + id
-	err := os.WriteFile(filepath.Join("/sys/fs/cgroup/cpu", group, "cpu.shares"), fmt.Append(nil, 1024*times), 0)
-	if errors.Is(err, fs.ErrNotExist) {
-		err = os.WriteFile(filepath.Join("/sys/fs/cgroup", group, "cpu.weight"), fmt.Append(nil, min(100*times, 10000)), 0)
-	}
-	if err != nil {
-		return fmt.Errorf("set share of processor time: %w", err)
-	}
-	return nil
-}
-
 // setLimits writes each FILE=VALUE to a cluster's cgroup. With cgroup v1, the file's prefix
 // names the hierarchy.
 func setLimits(id string, settings []string) error {
