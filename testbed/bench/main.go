@@ -78,7 +78,7 @@ func run(ctx context.Context, args []string) error {
 		case roleSpin:
 			return spin(ctx)
 		case roleUpstream:
-			return runUpstream(args[1:])
+			return runUpstream(ctx, args[1:])
 		}
 	}
 	s, err := parse(args)

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -36,9 +37,10 @@ type upstreamNode struct {
 	keys          string // directory with what the members share, which the first of them fills
 }
 
-// runUpstream acts as upstream's service manager, and returns only on an error. The kernel kills
-// its children when their parent thread dies, so a SIGKILL of this process stops them all.
-func runUpstream(args []string) error {
+// runUpstream acts as upstream's service manager, and returns on an error or, on a member, when ctx
+// ends. The kernel kills its children when their parent thread dies, so a SIGKILL of this process
+// stops them all.
+func runUpstream(ctx context.Context, args []string) error {
 	runtime.LockOSThread()
 	var r upstreamNode
 	flags := flag.NewFlagSet(roleUpstream, flag.ContinueOnError)
@@ -59,10 +61,7 @@ func runUpstream(args []string) error {
 		return err
 	}
 	if len(r.members) > 0 {
-		if err := r.startMember(); err != nil {
-			return err
-		}
-		select {}
+		return r.runMember(ctx)
 	}
 	for _, argv := range [][]string{r.etcd(), r.containerd(), r.apiserver()} {
 		if err := r.start(argv); err != nil {
@@ -87,25 +86,36 @@ func runUpstream(args []string) error {
 	select {}
 }
 
-// startMember starts all programs, each from a thread that lives as long as this process.
-func (r upstreamNode) startMember() error {
+// runMember runs all programs until ctx ends, each from a thread that outlives it.
+func (r upstreamNode) runMember(ctx context.Context) error {
 	if err := r.routePods(); err != nil {
 		return err
 	}
+	var programs sync.WaitGroup
 	for _, argv := range [][]string{
 		r.etcd(), r.containerd(), r.apiserver(), r.controllers(), r.scheduler(), r.kubelet(), r.proxy(),
 	} {
-		go func() {
+		programs.Go(func() {
 			runtime.LockOSThread()
-			for {
-				err := r.command(argv).Run()
+			for ctx.Err() == nil {
+				err := r.command(ctx, argv).Run()
 				fmt.Fprintf(os.Stderr, "%s has ended: %v\n", argv[0], err)
-				time.Sleep(again)
+				select {
+				case <-time.After(again):
+				case <-ctx.Done():
+				}
 			}
-		}()
+		})
 	}
-	return notifyReady()
+	if err := notifyReady(); err != nil {
+		return err
+	}
+	programs.Wait()
+	return nil
 }
+
+// stopTimeout is how long a program may take to exit after SIGTERM.
+const stopTimeout = 5 * time.Second
 
 // again is the delay before a process is restarted.
 const again = time.Second
@@ -135,7 +145,7 @@ func notifyReady() error {
 
 // start runs a program from the calling thread.
 func (r upstreamNode) start(argv []string) error {
-	cmd := r.command(argv)
+	cmd := r.command(context.Background(), argv)
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start %s: %w", argv[0], err)
 	}
@@ -147,8 +157,9 @@ func (r upstreamNode) start(argv []string) error {
 	return nil
 }
 
-func (r upstreamNode) command(argv []string) *exec.Cmd {
-	cmd := exec.Command(filepath.Join(r.bin, argv[0]), argv[1:]...)
+func (r upstreamNode) command(ctx context.Context, argv []string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, filepath.Join(r.bin, argv[0]), argv[1:]...)
+	cmd.Cancel, cmd.WaitDelay = func() error { return cmd.Process.Signal(syscall.SIGTERM) }, stopTimeout
 	cmd.Env = []string{"PATH=" + r.bin + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root"}
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
