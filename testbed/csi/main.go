@@ -6,6 +6,9 @@
 // serves VolumeAttachments through its own node's API. So it survives the loss of any
 // node. A detach does not revoke existing mounts: the driver fences nobody.
 //
+// It also serves a second driver, whose volumes need no attachment. Any number of nodes can
+// mount them at once, like the exports of a NAS.
+//
 //	csi NODE DIRECTORY
 package main
 
@@ -26,8 +29,10 @@ import (
 
 const (
 	driverName = "shared.moot.example"
-	socket     = "/var/lib/kubelet/plugins_registry/" + driverName + ".sock"
+	nasName    = "nas.moot.example"
 )
+
+func socketOf(driver string) string { return "/var/lib/kubelet/plugins_registry/" + driver + ".sock" }
 
 func main() {
 	if err := run(os.Args[1:]); err != nil {
@@ -50,6 +55,16 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
+	go attacher{node: node, volumes: store, api: client.VolumeAttachments()}.run(context.Background())
+	failed := make(chan error, 2)
+	go func() { failed <- serve(driverName, plugin{node: node, volumes: store, attaches: true}) }()
+	go func() { failed <- serve(nasName, plugin{node: node, volumes: store}) }()
+	return <-failed
+}
+
+// serve offers a node plugin to the kubelet.
+func serve(driver string, p plugin) error {
+	socket := socketOf(driver)
 	if err := os.Remove(socket); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -57,9 +72,8 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
-	go attacher{node: node, volumes: store, api: client.VolumeAttachments()}.run(context.Background())
 	server := grpc.NewServer()
-	csi.RegisterNodeServer(server, plugin{node: node, volumes: store})
-	registration.RegisterRegistrationServer(server, registrar{})
+	csi.RegisterNodeServer(server, p)
+	registration.RegisterRegistrationServer(server, registrar{driver: driver})
 	return server.Serve(listener)
 }

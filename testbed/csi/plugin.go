@@ -16,21 +16,23 @@ import (
 // registrar tells the kubelet about the plugin.
 type registrar struct {
 	registration.UnimplementedRegistrationServer
+	driver string
 }
 
-func (registrar) GetInfo(context.Context, *registration.InfoRequest) (*registration.PluginInfo, error) {
-	return &registration.PluginInfo{Type: registration.CSIPlugin, Name: driverName, Endpoint: socket, SupportedVersions: []string{"1.0.0"}}, nil
+func (r registrar) GetInfo(context.Context, *registration.InfoRequest) (*registration.PluginInfo, error) {
+	return &registration.PluginInfo{Type: registration.CSIPlugin, Name: r.driver, Endpoint: socketOf(r.driver), SupportedVersions: []string{"1.0.0"}}, nil
 }
 
 func (registrar) NotifyRegistrationStatus(context.Context, *registration.RegistrationStatus) (*registration.RegistrationStatusResponse, error) {
 	return &registration.RegistrationStatusResponse{}, nil
 }
 
-// plugin mounts the volumes that are attached to its node.
+// plugin mounts volumes on its node.
 type plugin struct {
 	csi.UnimplementedNodeServer
-	node    string
-	volumes volumes
+	node     string
+	volumes  volumes
+	attaches bool // it mounts only the volumes that are attached to its node
 }
 
 func (p plugin) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
@@ -41,13 +43,21 @@ func (plugin) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesReque
 	return &csi.NodeGetCapabilitiesResponse{}, nil
 }
 
-func (p plugin) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
-	_, node, err := p.volumes.holder(r.VolumeId)
-	if err != nil {
-		return nil, err
+// prepare returns an error unless this node may mount the volume.
+func (p plugin) prepare(volume string) error {
+	if !p.attaches {
+		return os.MkdirAll(p.volumes.path(volume, "data"), 0o755)
 	}
-	if node != p.node {
-		return nil, status.Errorf(codes.FailedPrecondition, "volume %s is attached to %q, not to %s", r.VolumeId, node, p.node)
+	_, node, err := p.volumes.holder(volume)
+	if err == nil && node != p.node {
+		return status.Errorf(codes.FailedPrecondition, "volume %s is attached to %q, not to %s", volume, node, p.node)
+	}
+	return err
+}
+
+func (p plugin) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+	if err := p.prepare(r.VolumeId); err != nil {
+		return nil, err
 	}
 	if err := os.MkdirAll(r.TargetPath, 0o755); err != nil {
 		return nil, err
@@ -55,7 +65,8 @@ func (p plugin) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeReq
 	data := p.volumes.path(r.VolumeId, "data")
 	source, errSource := os.Stat(data)
 	target, errTarget := os.Stat(r.TargetPath)
-	if err = errors.Join(errSource, errTarget); err == nil && !os.SameFile(source, target) {
+	err := errors.Join(errSource, errTarget)
+	if err == nil && !os.SameFile(source, target) {
 		err = unix.Mount(data, r.TargetPath, "", unix.MS_BIND, "")
 	}
 	return &csi.NodePublishVolumeResponse{}, err

@@ -45,6 +45,9 @@ func (b *Bed) kubectlStep(node string, args ...string) step {
 	}
 }
 
+// InstallCSI runs the drivers of testbed/csi on all nodes, for scenarios in other packages.
+func (b *Bed) InstallCSI(ctx context.Context) error { return b.installCSI(ctx) }
+
 // installCSI runs the driver of testbed/csi on all nodes.
 func (b *Bed) installCSI(ctx context.Context) error {
 	if err := b.loadProgram(ctx, "testbed-csi", "./testbed/csi"); err != nil {

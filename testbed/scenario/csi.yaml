@@ -4,6 +4,11 @@ kind: CSIDriver
 metadata: {name: shared.moot.example}
 spec: {attachRequired: true}
 ---
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata: {name: nas.moot.example}
+spec: {attachRequired: false}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: testbed-csi, namespace: kube-system}

@@ -13,6 +13,7 @@
 //	web owners ADDRESS  print the machines on the link that announce an address; see owners.go
 //	web nameserver ADDRESS ANSWER  serve one answer to all names; see query.go
 //	web identity LOG [SECONDS]  log that this pod runs; see identity.go
+//	web hog cpu|memory|disk  use up a resource; see hog.go
 //	web cat FILE...     print files
 //	web echo [ARG...]   print arguments
 //	web env             print the environment
@@ -95,6 +96,8 @@ func run(name string, args []string) error {
 	switch name {
 	case "identity":
 		return logIdentity(args[0], args[1:])
+	case "hog":
+		return hog(args[0])
 	case "write":
 		return os.WriteFile(args[0], []byte(strings.Join(args[1:], " ")+"\n"), 0o644)
 	case "touch":

@@ -38,6 +38,8 @@ func serve(args []string) error {
 	addr := flags.String("addr", ":8080", "where to listen, several with commas between")
 	readyAfter := flags.Duration("ready-after", 0, "when to become ready")
 	startAfter := flags.Duration("start-after", 0, "when to begin to listen")
+	identity := flags.String("identity", "", "log to which it appends heartbeats, as web identity does")
+	stopStatus := flags.Int("stop-status", 0, "exit status after a termination signal")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -61,6 +63,13 @@ func serve(args []string) error {
 		default: // another was first
 		}
 	}
+	if *identity != "" {
+		go func() {
+			if err := logIdentity(*identity, nil); err != nil {
+				fail(err)
+			}
+		}()
+	}
 	for at := range strings.SplitSeq(*addr, ",") {
 		l, err := net.Listen("tcp", at)
 		if err != nil {
@@ -81,7 +90,11 @@ func serve(args []string) error {
 		fmt.Println("web: stopping")
 		done, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		defer cancel()
-		return srv.Shutdown(done)
+		err := srv.Shutdown(done)
+		if *stopStatus != 0 {
+			os.Exit(*stopStatus)
+		}
+		return err
 	}
 }
 
