@@ -27,7 +27,7 @@ ARCH ?= amd64 arm64
 
 ACCEPT := $(addprefix accept-,up watch keep roam outage majority rebalance asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime images drop names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
 
-.PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare conformance charts vm verify-kernels up down demo chaos scenarios \
+.PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare harm conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
 
 help: ## list the targets
@@ -128,6 +128,9 @@ sim-hours: ## run real members in simulated time: HOURS node-hours of faults, an
 
 compare: root deps build ## Moot, upstream Kubernetes and Docker Swarm under the same load and faults (root, 25 minutes and the build of upstream)
 	@testbed/compare/run
+
+harm: root deps build ## the harm matrix: Moot under small faults, against upstream's record; HARM=--help (root, up to two hours, resumable)
+	@set -f; GO="$(GO)" testbed/compare/run harm $(HARM)
 
 conformance: root build ## run Kubernetes' conformance suite on three nodes (root, an hour)
 	testbed/conformance/run

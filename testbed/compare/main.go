@@ -2,7 +2,8 @@
 // the same load and on the same machines, and prints one table.
 //
 // systems.go sets up each system, trial.go injects the faults, and record.go records the effect on
-// clients. The script "run" in this folder builds the required binaries.
+// clients. harm.go is the command line of package harm. The script "run" in this folder builds
+// the required binaries.
 package main
 
 import (
@@ -26,6 +27,7 @@ import (
 const help = `Run Moot, Kubernetes and Docker Swarm through the same faults, and print a table.
 
 Usage: testbed/compare/run [flags] [SYSTEM...]
+       testbed/compare/run harm --help     (the harm matrix: many small faults)
 
 Systems, one after the other, all by default:
   moot              three nodes
@@ -65,6 +67,9 @@ type settings struct {
 }
 
 func run(ctx context.Context, args []string) error {
+	if len(args) > 0 && args[0] == "harm" {
+		return runHarm(ctx, args[1:])
+	}
 	var set settings
 	flags := flag.NewFlagSet("compare", flag.ContinueOnError)
 	flags.StringVar(&set.bin, "bin", "", "directory with one subdirectory of binaries per system; testbed/compare/run creates it")
@@ -122,16 +127,22 @@ func choose(names []string) ([]system, error) {
 	return chosen, nil
 }
 
-// try runs all events on one system, and then removes its machines.
-func (set settings) try(ctx context.Context, s system) (r result, err error) {
+// programsOf returns a system's directory, filled for a new cluster.
+func (set settings) programsOf(s system) (string, error) {
 	bin, err := filepath.Abs(filepath.Join(set.bin, s.programs))
 	if err != nil {
-		return r, err
+		return "", err
 	}
 	if _, err := os.Stat(bin); err != nil {
-		return r, fmt.Errorf("its programs are missing; testbed/compare/run gets them: %w", err)
+		return "", fmt.Errorf("its programs are missing; testbed/compare/run gets them: %w", err)
 	}
-	if err := fill(bin, s); err != nil {
+	return bin, fill(bin, s)
+}
+
+// try runs all events on one system, and then removes its machines.
+func (set settings) try(ctx context.Context, s system) (r result, err error) {
+	bin, err := set.programsOf(s)
+	if err != nil {
 		return r, err
 	}
 	o := scenario.Options{Bin: bin, Nodes: machines, OtherSystem: s.configure, Out: os.Stderr, Patience: patience, Logs: set.logs}

@@ -50,10 +50,9 @@ const impatient = `      tolerations:
         - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 0}
 `
 
-// systems are in the order of the table.
-func systems() []system {
-	kubernetes := system{
-		name: "kubernetes", title: "Kubernetes", programs: "kubernetes", configure: upstream,
+func kubernetes() system {
+	return system{
+		name: "kubernetes", title: "Kubernetes", programs: "kubernetes", configure: upstream(machines),
 		prepare: "until " + kubectl + "wait --for=condition=Ready node/$(hostname); do sleep 1; done\nmoot image import " + shared + "pause.tar && " + loadWeb,
 		deploy:  deployPods,
 		// The machine with the active controller manager.
@@ -63,7 +62,11 @@ func systems() []system {
 		allReady: allNodes,
 		version:  "cd " + shared + " && echo $(cat kube-apiserver.version), etcd $(cat etcd.version), containerd $(cat containerd.version)",
 	}
-	quick := kubernetes
+}
+
+// systems are in the order of the table.
+func systems() []system {
+	quick := kubernetes()
 	quick.name, quick.title, quick.pods = "kubernetes-quick", "Kubernetes, tolerationSeconds: 0", impatient
 	return []system{{
 		name: "moot", title: "Moot", programs: "moot", // its machines have the image already
@@ -72,7 +75,7 @@ func systems() []system {
 		scale:    scalePods,
 		allReady: allNodes,
 		version:  "moot version | head -1",
-	}, kubernetes, quick, {
+	}, kubernetes(), quick, {
 		name: "swarm", title: "Docker Swarm", programs: "swarm", configure: docker,
 		prepare:  joinSwarm,
 		deploy:   deploySwarm,
@@ -84,13 +87,15 @@ func systems() []system {
 }
 
 // upstream runs Kubernetes as separate processes, started by the binary from docs/bench.
-func upstream(cfg *testbed.Config) {
-	var members []string
-	for i, addr := 0, cfg.Subnet.Addr().As4(); i < machines; i++ {
-		members = append(members, fmt.Sprintf("n%d=%d.%d.%d.%d", i+1, addr[0], addr[1], addr[2], 11+i))
+func upstream(nodes int) func(*testbed.Config) {
+	return func(cfg *testbed.Config) {
+		var members []string
+		for i, addr := 0, cfg.Subnet.Addr().As4(); i < nodes; i++ {
+			members = append(members, fmt.Sprintf("n%d=%d.%d.%d.%d", i+1, addr[0], addr[1], addr[2], 11+i))
+		}
+		cfg.Daemon = []string{"bench", "upstream", "--keys=" + shared + "keys", "--members=" + strings.Join(members, ",")}
+		cfg.Standalone, cfg.CheckNode = true, nil
 	}
-	cfg.Daemon = []string{"bench", "upstream", "--keys=" + shared + "keys", "--members=" + strings.Join(members, ",")}
-	cfg.Standalone, cfg.CheckNode = true, nil
 }
 
 // docker needs no wrapper, because dockerd reports its own readiness to the service manager. The

@@ -105,6 +105,16 @@ func (t *trial) run(ctx context.Context) (r result, err error) {
 }
 
 func (t *trial) start(ctx context.Context) error {
+	if err := t.prepareAll(ctx); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	_, err := t.shell(ctx, t.left[0], t.deploy)
+	return err
+}
+
+func (t *trial) prepareAll(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	for _, node := range t.left {
@@ -112,8 +122,7 @@ func (t *trial) start(ctx context.Context) error {
 			return err
 		}
 	}
-	_, err := t.shell(ctx, t.left[0], t.deploy)
-	return err
+	return nil
 }
 
 // see triggers an event and, at the same time, requests a change from the remaining machines.
