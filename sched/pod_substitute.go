@@ -99,10 +99,16 @@ func isKeptOutOfZone(pod *corev1.Pod) bool {
 		})
 }
 
-func (v *view) hasScheduledSubstitute(original *corev1.Pod) bool {
+// substitutesFindNoNode reports whether the original's owner has substitutes, and the scheduler has
+// rejected all of them.
+func (v *view) substitutesFindNoNode(original *corev1.Pod) bool {
 	owner := partition.Owner(original)
-	return owner != nil && slices.ContainsFunc(v.podsOf(byOwner, string(owner.UID)), func(pod *corev1.Pod) bool {
-		return !isOver(pod) && isSubstitute(pod) && pod.Spec.NodeName != ""
+	if owner == nil {
+		return false
+	}
+	pods := slices.DeleteFunc(v.podsOf(byOwner, string(owner.UID)), func(pod *corev1.Pod) bool { return isOver(pod) || !isSubstitute(pod) })
+	return len(pods) > 0 && !slices.ContainsFunc(pods, func(pod *corev1.Pod) bool {
+		return podCondition(pod, corev1.PodScheduled).Status != corev1.ConditionFalse
 	})
 }
 
@@ -125,7 +131,7 @@ func (nc *nodeController) reconcileSubstitutes(ctx context.Context, now time.Tim
 		}
 		// Owners delete unscheduled pods first, and then those that are not ready.
 		left := nc.cfg.ReturnGrace - now.Sub(nc.returned.since(pod.UID, now))
-		if left > 0 && podReady(pod).Status != corev1.ConditionTrue && nc.view.hasScheduledSubstitute(pod) {
+		if left > 0 && podReady(pod).Status != corev1.ConditionTrue && !nc.view.substitutesFindNoNode(pod) {
 			nc.work.requeueAfter(left)
 			continue
 		}
