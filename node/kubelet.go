@@ -16,7 +16,7 @@ import (
 
 // kubeletComponent runs the kubelet. If the kubelet crashed the daemon several times in a row, it
 // stays off for a while, so that the API can answer and report the reason.
-func (n *Node) kubeletComponent(keys *pki.Bundle, members *gossip.Agent, admit kubelet.Admit) (component, error) {
+func (n *Node) kubeletComponent(keys *pki.Bundle, members *gossip.Agent, admit kubelet.Admit, frozen func() []string) (component, error) {
 	cfg := kubelet.DefaultConfig()
 	cfg.Log, cfg.NodeName, cfg.NodeIPs = n.log, n.cfg.NodeName, n.cfg.nodeIPs()
 	cfg.CloudProvider = n.cfg.CloudProvider
@@ -27,7 +27,7 @@ func (n *Node) kubeletComponent(keys *pki.Bundle, members *gossip.Agent, admit k
 	cfg.ClusterDNS, cfg.ClusterDomain = n.cfg.dnsServiceIPs(), n.cfg.ClusterDomain
 	cfg.CgroupRoot, cfg.ExtraArgs = n.cfg.CgroupRoot, n.cfg.KubeletArgs
 	cfg.Refuses = n.removed.refuses
-	cfg.Admit, cfg.ProxyDir = admit, filepath.Join(n.cfg.StateDir, criProxyDir)
+	cfg.Admit, cfg.Frozen, cfg.ProxyDir = admit, frozen, filepath.Join(n.cfg.StateDir, criProxyDir)
 	if n.systemdCgroup() {
 		cfg.CgroupDriver = "systemd"
 	}

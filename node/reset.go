@@ -111,6 +111,9 @@ func (r *Reset) Run(ctx context.Context, say func(string)) error {
 		}
 		defer unlock()
 	}
+	if err := fence.StopFreezing(r.Config.fenceDir()); err != nil {
+		say("frozen pods may be left: " + err.Error())
+	}
 	r.settle(ctx)
 	// Stop pods in an external runtime first, while their network still exists.
 	pods, err := r.external(ctx)

@@ -46,7 +46,7 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	if err != nil {
 		return err
 	}
-	kubeletComponent, err := n.kubeletComponent(keys, r.agent, oncePods.Admit)
+	kubeletComponent, err := n.kubeletComponent(keys, r.agent, oncePods.Admit, r.once.locks.Frozen)
 	if err != nil {
 		return err
 	}

@@ -14,27 +14,33 @@ import (
 // lets SIGKILL through.
 func (c *Cluster) FreezePod(ctx context.Context, node, uid string) error {
 	return c.withNode(node, func(s *state, _ *nodeState) error {
-		files, err := podFreezers(s.ID, node, uid)
-		if err == nil && len(files) != 1 {
-			err = fmt.Errorf("found %d cgroups", len(files))
+		files, err := podFreezers(s.ID, node, uid+"/*") // the fence thaws the pod's own cgroup
+		if err == nil && len(files) == 0 {
+			err = errors.New("it has no containers")
 		}
-		if err == nil {
-			err = writeCgroup(files[0], "FROZEN")
+		for _, file := range files {
+			if err == nil {
+				err = writeCgroup(file, "FROZEN")
+			}
+			if err == nil {
+				err = waitFileContains(ctx, file, "FROZEN")
+			}
 		}
 		if err != nil {
 			return fmt.Errorf("freeze pod %s on %s: %w", uid, node, err)
 		}
-		return waitFileContains(ctx, files[0], "FROZEN")
+		return nil
 	})
 }
 
-// thawPods undoes FreezePod for all pods of a node.
+// thawPods thaws all pods of a node, whether FreezePod or the fence froze them.
 func thawPods(id, node string) error {
 	files, err := podFreezers(id, node, "*")
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		return err
 	}
-	for _, file := range files {
+	containers, _ := podFreezers(id, node, "*/*") // it fails like the first call
+	for _, file := range append(files, containers...) {
 		if err := writeCgroup(file, "THAWED"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("thaw pod: %w", err)
 		}
@@ -42,7 +48,7 @@ func thawPods(id, node string) error {
 	return nil
 }
 
-// podFreezers lists the freezer.state files of the pods whose UID matches a pattern.
+// podFreezers lists the freezer.state files that match a pattern, which starts with a pod's UID.
 func podFreezers(id, node, uid string) ([]string, error) {
 	hs, err := hierarchies()
 	if err != nil {

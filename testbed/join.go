@@ -170,6 +170,9 @@ type RunOnce struct {
 	TieBreaker string   `json:"tieBreaker"`
 	Why        string   `json:"why"` // why this side is not primary
 	Stopped    []string `json:"stopped"`
+	Frozen     []string `json:"frozen"`
+	Pinned     []string `json:"pinned"`
+	Stalled    []string `json:"stalled"`
 }
 
 // Alive lists the members that are alive.

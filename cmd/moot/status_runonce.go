@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/mootkube/moot/node"
@@ -23,7 +24,7 @@ func sideLine(s *node.RunOnceStatus) string {
 }
 
 // onceLines returns status lines about the pods that must not run twice: running, pinned,
-// stopped and waiting.
+// frozen, stopped and waiting.
 func onceLines(s *node.RunOnceStatus) (lines []string) {
 	if s.Running > 0 {
 		lines = append(lines, fmt.Sprintf("%d running here that must not run twice", s.Running))
@@ -33,7 +34,8 @@ func onceLines(s *node.RunOnceStatus) (lines []string) {
 		text  string
 	}{
 		{s.Pinned, "pinned here by local volumes; needs no run lease"},
-		{s.Stopped, "stopped here because the run lease ended"},
+		{s.Frozen, "frozen here because the run lease ended; continues if this node returns before it is replaced"},
+		{slices.DeleteFunc(slices.Clone(s.Stopped), func(pod string) bool { return slices.Contains(s.Frozen, pod) }), "stopped here because the run lease ended"},
 		{s.Absent, "lost; none start until the run lease there has ended"},
 		{s.Parked, "daemon stopped on purpose; pods stay there until it returns or is removed"},
 		{s.Fenced, "fenced; only pinned pods may run there"},

@@ -22,8 +22,7 @@ type Fence interface {
 	// earlier daemon left a longer lease.
 	Report(*Report)
 	// Renew arms the fence with a lease and lets the granted identities start. It ignores a new
-	// lease that has already expired. If the previous lease has expired, its pods are stopped
-	// regardless.
+	// lease that has already expired. Pods that were frozen when the previous lease ended continue.
 	Renew(start time.Duration, granted []string) error
 	// Disarm lets pods run without a lease, and lets the granted identities start.
 	Disarm(granted []string) error
@@ -32,7 +31,7 @@ type Fence interface {
 	Pin(stored []Pin) error
 	// ReleaseIdle frees the identities of pods that have no processes.
 	ReleaseIdle() error
-	// Revoke ends the lease at once.
+	// Revoke ends the lease at once, and kills its pods.
 	Revoke() error
 	// Check returns nil if a renewal would reach the fence.
 	Check() error

@@ -69,6 +69,17 @@ func TestDeciderOfTwoNeedsNoLease(t *testing.T) {
 	})
 }
 
+func TestFrozenPodContinuesAfterAnOutage(t *testing.T) {
+	simulate(t, "abc", TieLeader, 'c', func(c *cluster) {
+		c.change(func() { c.switchedOff = true })
+		c.settles("", "")
+		c.change(func() { c.switchedOff, c.isolated = false, "c" })
+		pass(regroupWithin / 2)
+		c.partition("")
+		c.settles("abc", "c")
+	})
+}
+
 func TestLateMemberIsNotFencedAfterAnOutage(t *testing.T) {
 	simulate(t, "abc", TieLeader, 'c', func(c *cluster) {
 		c.change(func() { c.switchedOff = true })

@@ -213,7 +213,7 @@ func (c *cluster) powerOff(nodes string) {
 	c.kill(nodes)
 	for _, name := range nodes {
 		f := &c.machines[name].fence
-		f.with(func() { f.runs, f.armed = false, false })
+		f.with(func() { f.runs, f.frozen, f.armed = false, false, false })
 	}
 }
 
@@ -281,8 +281,8 @@ func (c *cluster) undisturbed() {
 	c.t.Helper()
 	for name, m := range c.machines {
 		m.fence.with(func() {
-			if m.fence.kills > 0 {
-				c.t.Errorf("the fence of %c has killed a pod", name)
+			if m.fence.freezes+m.fence.kills > 0 {
+				c.t.Errorf("the fence of %c has stopped a pod", name)
 			}
 		})
 	}

@@ -10,7 +10,8 @@
 //  1. Promise. All members store that they follow no earlier term, and report their records.
 //  2. Vote. They must be a majority of every component in the newest record: [Record.Vote].
 //     In a tie, the witness stores the proposal first.
-//  3. Revoke. A member that the record counts as fenced stops the pods that it still runs.
+//  3. Revoke. A member that the record counts as fenced kills its pods, frozen or not. Other
+//     members thaw theirs with the first renewal.
 //  4. Accept. All members store the proposal. The component has then formed.
 //  5. Renew, twice a second. With the first renewal, a member stores that it has formed.
 //

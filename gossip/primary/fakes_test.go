@@ -15,16 +15,17 @@ const (
 
 var testPin = Pin{Identity: testIdentity, UID: "first"}
 
-// memoryFence guards one identity. Its pod starts with the grant and dies with the lease.
+// memoryFence guards one identity. Its pod starts with the grant, is frozen without a lease, and dies
+// when it is revoked.
 type memoryFence struct {
 	clock   func() time.Duration
 	started func() // called without the lock
 
-	mu                 sync.Mutex
-	wants, runs, armed bool
-	wantsPin, pinned   bool
-	deadline           time.Duration
-	kills              int
+	mu                       sync.Mutex
+	wants, runs, armed       bool
+	wantsPin, pinned, frozen bool
+	deadline                 time.Duration
+	freezes, kills           int
 }
 
 // with applies any lease expiry and then calls use, holding the lock.
@@ -32,8 +33,8 @@ func (f *memoryFence) with(use func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.runs && f.armed && !f.pinned && f.clock() >= f.deadline {
-		f.runs = false
-		f.kills++
+		f.runs, f.frozen = false, true
+		f.freezes++
 	}
 	use()
 }
@@ -45,7 +46,7 @@ func (f *memoryFence) Report(r *Report) {
 		}
 		switch r.Disarmed = !f.armed; {
 		case f.pinned:
-		case f.runs:
+		case f.runs || f.frozen:
 			r.Held = []string{testIdentity}
 		case f.wants:
 			r.Wanted = []string{testIdentity}
@@ -62,7 +63,10 @@ func (*memoryFence) ReleaseIdle() error { return nil }
 
 func (f *memoryFence) set(armed bool, deadline time.Duration, granted []string) error {
 	starts := slices.Contains(granted, testIdentity)
-	f.with(func() { f.armed, f.deadline, f.runs = armed, deadline, f.runs || starts })
+	f.with(func() {
+		starts = starts || f.frozen
+		f.armed, f.deadline, f.runs, f.frozen = armed, deadline, f.runs || starts, false
+	})
 	if starts {
 		f.started()
 	}
@@ -78,7 +82,13 @@ func (f *memoryFence) Renew(start time.Duration, granted []string) error {
 
 func (f *memoryFence) Disarm(granted []string) error { return f.set(false, 0, granted) }
 
-func (f *memoryFence) Revoke() error { return f.set(true, 0, nil) }
+func (f *memoryFence) Revoke() error {
+	f.with(func() {
+		f.armed, f.deadline, f.runs, f.frozen = true, 0, f.runs && f.pinned, false
+		f.kills++
+	})
+	return nil
+}
 
 func (*memoryFence) Check() error { return nil }
 

@@ -145,7 +145,8 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 	if base.Term.Compare(term) >= 0 {
 		return Record{}, errOldTerm
 	}
-	// A virtual machine that was paused together with its clock still considers its lease valid.
+	// Their frozen pods must not be thawed. And a virtual machine that was paused together with its
+	// clock still considers its lease valid.
 	var fenced []*follower
 	for i, m := range reports {
 		if base.Fenced(m.ID) && !m.Disarmed && len(m.Held) > 0 {

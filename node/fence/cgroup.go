@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -65,13 +66,22 @@ func (c Cgroup) Populated() bool {
 }
 
 // Kill sends SIGKILL to all processes of the pod, and reports whether it was [Cgroup.Populated].
+// A frozen pod runs no further instruction: it is thawed only when all its processes have the
+// signal, which they need on cgroup v1 to exit.
 func (c Cgroup) Kill() bool {
 	pids, populated := c.processes()
 	// cgroup v2 has this file since Linux 5.14. It also kills processes that are being forked.
-	if populated && os.WriteFile(filepath.Join(string(c), "cgroup.kill"), []byte("1"), 0) != nil {
-		for _, pid := range pids {
-			_ = unix.Kill(pid, unix.SIGKILL) // the next check finds what is left
-		}
+	if !populated || c.write("cgroup.kill", "1") || c.killEach(pids) {
+		c.Thaw() // the next check tries again
 	}
 	return populated
+}
+
+// killEach reports whether the listed processes were all that the pod has.
+func (c Cgroup) killEach(pids []int) bool {
+	for _, pid := range pids {
+		_ = unix.Kill(pid, unix.SIGKILL) // the next check finds what is left
+	}
+	left, _ := c.processes()
+	return len(pids) > 0 && !slices.ContainsFunc(left, func(pid int) bool { return !slices.Contains(pids, pid) })
 }

@@ -12,24 +12,50 @@ import (
 
 const checkEvery = 200 * time.Millisecond
 
-// fence decides what to kill and when to reset the machine. Its function fields perform all side
+// fence decides what to freeze, thaw and kill, and when to reset the machine. Its function fields perform all side
 // effects.
 type fence struct {
-	kill   func(Cgroup) (found bool)
-	feed   func(watchdog string) error
-	reboot func() error
+	kill         func(Cgroup) (found bool)
+	freeze, thaw func(Cgroup) (done bool)
+	feed         func(watchdog string) error
+	reboot       func() error
 
 	state     State                    // the last one that could be read
 	surviving map[string]time.Duration // since when each pod has survived SIGKILL, by UID
+	frozen    map[Cgroup]bool          // of the listed pods; one that is missing may have been frozen by an earlier fence
 }
 
-// check kills the pods that must not run now.
+// hold freezes the pods whose lease has ended and thaws the others. It returns the pods to kill.
+func (f *fence) hold(s State, now time.Duration) (doomed []Pod) {
+	before := f.frozen
+	f.frozen = map[Cgroup]bool{}
+	for _, pod := range s.Pods {
+		frozen, known := before[pod.Cgroup]
+		delete(before, pod.Cgroup)
+		switch {
+		case pod.Revoked || s.Revokes(now) || s.Expired(now) && !f.freeze(pod.Cgroup):
+			doomed = append(doomed, pod)
+		case s.Expired(now):
+			f.frozen[pod.Cgroup] = true
+		default:
+			f.frozen[pod.Cgroup] = (frozen || !known) && !f.thaw(pod.Cgroup)
+		}
+	}
+	for cgroup, frozen := range before { // these pods no longer need the lease
+		if frozen {
+			f.thaw(cgroup)
+		}
+	}
+	return doomed
+}
+
+// check stops the pods that must not run now.
 func (f *fence) check(s State, now time.Duration) error {
 	before := f.surviving
 	f.surviving = map[string]time.Duration{}
 	var stuck error
-	for _, pod := range s.Pods {
-		if !pod.Revoked && !s.Expired(now) || !f.kill(pod.Cgroup) {
+	for _, pod := range f.hold(s, now) {
+		if !f.kill(pod.Cgroup) {
 			continue
 		}
 		since, known := before[pod.UID]
@@ -60,6 +86,9 @@ func (f *fence) step(dir string, now time.Duration) (done bool, err error) {
 		if !slices.ContainsFunc(f.state.Pods, func(p Pod) bool { return p.Cgroup.Populated() }) {
 			f.state, err = State{}, nil
 		}
+	}
+	if err != nil {
+		f.state.FreezeFor = 0 // the next daemon would not know that these pods may have been replaced
 	}
 	return err == nil && len(f.state.Pods) == 0, errors.Join(err, f.check(f.state, now))
 }

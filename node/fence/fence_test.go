@@ -32,6 +32,8 @@ func newFake() *fake {
 		f.actions = append(f.actions, "kill "+filepath.Base(string(c)))
 		return !f.dead
 	}
+	f.freeze = func(Cgroup) bool { return false }
+	f.thaw = func(Cgroup) bool { return true }
 	f.feed = func(device string) error {
 		if device == "" {
 			f.actions = append(f.actions, "no watchdog")
@@ -91,6 +93,34 @@ func TestCheck(t *testing.T) {
 			must(t, f.check(c.state, c.now))
 			f.want(t, c.want)
 		})
+	}
+}
+
+func TestFreezeBeforeKill(t *testing.T) {
+	f, a, b := newFake(), pod("a"), pod("b")
+	record := func(action string) func(Cgroup) bool {
+		return func(c Cgroup) bool {
+			f.actions = append(f.actions, action+string(c))
+			return c != "unfreezable"
+		}
+	}
+	f.freeze, f.thaw, f.dead = record("freeze "), record("thaw "), true
+	for _, step := range []struct {
+		deadline, now time.Duration
+		pods          []Pod
+		want          string
+	}{
+		{deadline, 0, []Pod{a}, "thaw a, "}, // an earlier fence may have frozen it
+		{deadline, 1, []Pod{a}, ""},
+		{deadline, deadline, []Pod{a, b}, "freeze a, freeze b, "},
+		{2 * deadline, deadline, []Pod{a, revoked(b)}, "thaw a, kill b, "},
+		{deadline, deadline + freezeFor - 1, []Pod{a, b}, "freeze a, freeze b, "},
+		{deadline, deadline + freezeFor, []Pod{a}, "thaw b, kill a, "},
+		{0, 1, []Pod{a}, "kill a, "},
+		{deadline, deadline, []Pod{pod("unfreezable")}, "freeze unfreezable, kill unfreezable, "},
+	} {
+		must(t, f.check(State{Armed: true, Deadline: step.deadline, FreezeFor: freezeFor, Pods: step.pods}, step.now))
+		f.want(t, step.want+"no watchdog")
 	}
 }
 

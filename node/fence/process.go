@@ -30,7 +30,7 @@ func Main(dir string) int {
 	runtime.GOMAXPROCS(1)
 	protect()
 	var m machine
-	f := fence{kill: Cgroup.Kill, feed: m.feed, reboot: m.reboot}
+	f := fence{kill: Cgroup.Kill, freeze: Cgroup.Freeze, thaw: Cgroup.Thaw, feed: m.feed, reboot: m.reboot}
 	for {
 		replaced := false
 		lock, err := takeOver(dir, func() {

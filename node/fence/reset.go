@@ -24,6 +24,7 @@ const (
 	killMargin      = 1500 * time.Millisecond // for the fence to be scheduled and send its signals
 	resetAfter      = 5 * time.Second         // how long a pod may survive SIGKILL
 	watchdogTimeout = 10 * time.Second
+	freezeFor       = 5 * time.Minute
 )
 
 // Set parses a flag value.
@@ -47,6 +48,15 @@ func (r Reset) Device() string {
 		return string(r)
 	}
 	return ""
+}
+
+// FreezeFor is how long pods may stay frozen. A fence that resets the machine kills them at once,
+// because only SIGKILL shows whether a pod is stuck in the kernel with a write in flight.
+func (r Reset) FreezeFor() time.Duration {
+	if r.enabled() {
+		return 0
+	}
+	return freezeFor
 }
 
 func (r Reset) enabled() bool { return r == ResetReboot || r.Device() != "" }

@@ -1,8 +1,10 @@
-// Package fence kills the pods that must not run twice when their node's lease ends.
+// Package fence stops the pods that must not run twice when their node's lease ends. It freezes
+// them, and thaws them if the node gets a new lease. It kills those that the daemon revokes, and
+// those that have been frozen for too long.
 //
 // The fence is a small separate process, so it works when the daemon hangs or is gone. The daemon
 // writes a [State] to a directory that a reboot clears. The fence only reads it, so neither ever
-// waits for the other. The fence kills by cgroup and needs no container runtime. If the file is
+// waits for the other. The fence acts on cgroups and needs no container runtime. If the file is
 // damaged or deleted, it uses the last state that it read.
 //
 // The fence also answers other members' pings, which shows them that the machine is running; see
@@ -40,7 +42,7 @@ type Pod struct {
 	UID      string `json:"uid"`
 	Identity string `json:"identity"` // namespace/name
 	Cgroup   Cgroup `json:"cgroup"`
-	// Revoked is set if the pod's lease has ended. The pod is killed even if the node has a new
+	// Revoked is set if the pod may have been replaced. It is killed even if the node has a new
 	// lease.
 	Revoked bool `json:"revoked,omitempty"`
 }
@@ -49,13 +51,20 @@ type Pod struct {
 type State struct {
 	Boot     string        `json:"boot"` // the kernel's boot ID
 	Armed    bool          `json:"armed"`
-	Deadline time.Duration `json:"deadlineNs"` // by [Now]
+	Deadline time.Duration `json:"deadlineNs"` // by [Now]; zero revokes all pods
 	Reset    Reset         `json:"reset"`
 	Pods     []Pod         `json:"pods"`
+	// FreezeFor is how long pods stay frozen after the lease, before they are killed.
+	FreezeFor time.Duration `json:"freezeForNs,omitempty"`
 }
 
 // Expired reports whether the node's lease has ended.
 func (s State) Expired(now time.Duration) bool { return s.Armed && now >= s.Deadline }
+
+// Revokes reports whether the pods are to be killed rather than frozen.
+func (s State) Revokes(now time.Duration) bool {
+	return s.Expired(now) && (s.Deadline == 0 || s.Expired(now-s.FreezeFor))
+}
 
 // Now returns the time since boot. It cannot be set, and includes the time in suspend.
 func Now() time.Duration {
@@ -110,6 +119,23 @@ func Save(dir string, s State) error {
 		return fmt.Errorf("write the fence's state: %w", err)
 	}
 	return nil
+}
+
+// StopFreezing kills the pods that are frozen, and makes the fence kill the others when their lease
+// ends. On cgroup v1, nothing else can remove a frozen pod. The daemon must not be running.
+func StopFreezing(dir string) error {
+	s, err := Load(dir)
+	if err != nil || len(s.Pods) == 0 {
+		return err
+	}
+	s.FreezeFor = 0
+	err = Save(dir, s)
+	for _, pod := range s.Pods {
+		if pod.Revoked || s.Expired(Now()) {
+			pod.Cgroup.Kill() // the fence may be gone
+		}
+	}
+	return err
 }
 
 // Problem returns the current error of a running fence, or "".

@@ -36,6 +36,8 @@ type Config struct {
 	// socket of the proxy that calls it.
 	Admit    Admit
 	ProxyDir string
+	// Frozen, if set with Admit, returns the UIDs of the pods that the fence has frozen.
+	Frozen func() []string
 
 	ClusterDNS    []netip.Addr // nameservers of pods
 	ClusterDomain string

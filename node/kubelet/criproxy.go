@@ -32,6 +32,7 @@ type Admit func(ctx context.Context, namespace, name, uid string) error
 // kubelet has no hook that covers container restarts.
 type criProxy struct {
 	admit   Admit
+	frozen  func() []string
 	runtime *grpc.ClientConn
 }
 
@@ -64,7 +65,7 @@ func startCRIProxy(c *Config) (stop func(), err error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen for the kubelet: %w", err), runtime.Close())
 	}
-	p := criProxy{admit: c.Admit, runtime: runtime}
+	p := criProxy{admit: c.Admit, frozen: c.Frozen, runtime: runtime}
 	server := grpc.NewServer(grpc.UnknownServiceHandler(p.forward), grpc.MaxRecvMsgSize(math.MaxInt32))
 	go func() { _ = server.Serve(listener) }() // the kubelet reports a runtime that is gone
 	return func() {
@@ -86,11 +87,20 @@ func (p criProxy) forward(_ any, caller grpc.ServerStream) error {
 	case cri.RuntimeService_CreateContainer_FullMethodName:
 		r := &cri.CreateContainerRequest{}
 		request, sandbox = r, r.GetSandboxConfig
+	case cri.RuntimeService_ExecSync_FullMethodName:
+		request = &cri.ExecSyncRequest{}
+	case cri.RuntimeService_StopContainer_FullMethodName:
+		request = &cri.StopContainerRequest{}
+	case cri.RuntimeService_StopPodSandbox_FullMethodName:
+		request = &cri.StopPodSandboxRequest{}
 	}
 	if err := caller.RecvMsg(request); err != nil {
 		return err
 	}
 	ctx := caller.Context()
+	if err := p.spareFrozen(ctx, request); err != nil {
+		return err
+	}
 	if sandbox().GetAnnotations()[kubetypes.ConfigSourceAnnotationKey] == kubetypes.ApiserverSource {
 		pod := sandbox().GetMetadata()
 		if err := p.admit(ctx, pod.GetNamespace(), pod.GetName(), pod.GetUid()); err != nil {

@@ -33,6 +33,15 @@ func (echoRuntime) GetContainerEvents(_ *cri.GetEventsRequest, s grpc.ServerStre
 	return errors.Join(s.Send(&cri.ContainerEventResponse{ContainerId: "a"}), s.Send(&cri.ContainerEventResponse{ContainerId: "b"}))
 }
 
+// A container's or sandbox's ID is the UID of its pod.
+func (echoRuntime) ContainerStatus(_ context.Context, r *cri.ContainerStatusRequest) (*cri.ContainerStatusResponse, error) {
+	return &cri.ContainerStatusResponse{Status: &cri.ContainerStatus{Labels: map[string]string{"io.kubernetes.pod.uid": r.GetContainerId()}}}, nil
+}
+
+func (echoRuntime) PodSandboxStatus(_ context.Context, r *cri.PodSandboxStatusRequest) (*cri.PodSandboxStatusResponse, error) {
+	return &cri.PodSandboxStatusResponse{Status: &cri.PodSandboxStatus{Metadata: &cri.PodSandboxMetadata{Uid: r.GetPodSandboxId()}}}, nil
+}
+
 // proxied returns a client of a runtime behind a proxy that refuses the pod "refused".
 func proxied(t *testing.T) cri.RuntimeServiceClient {
 	dir := t.TempDir()
@@ -42,6 +51,7 @@ func proxied(t *testing.T) cri.RuntimeServiceClient {
 		}
 		return nil
 	}}
+	cfg.Frozen = func() []string { return []string{"frozen"} }
 	listener, err := net.Listen("unix", cfg.RuntimeSocket)
 	if err != nil {
 		t.Fatal(err)
@@ -79,6 +89,20 @@ func TestCRIProxyAsksFirst(t *testing.T) {
 	for _, err := range []error{sandboxErr, containerErr} {
 		if err == nil || !strings.Contains(err.Error(), "it waits") {
 			t.Errorf("a refused pod: %v", err)
+		}
+	}
+}
+
+func TestCRIProxySparesFrozenPods(t *testing.T) {
+	client := proxied(t)
+	for id, want := range map[string]codes.Code{"frozen": codes.FailedPrecondition, "other": codes.Unimplemented} {
+		_, probe := client.ExecSync(t.Context(), &cri.ExecSyncRequest{ContainerId: id})
+		_, stop := client.StopContainer(t.Context(), &cri.StopContainerRequest{ContainerId: id})
+		_, stopSandbox := client.StopPodSandbox(t.Context(), &cri.StopPodSandboxRequest{PodSandboxId: id})
+		for _, err := range []error{probe, stop, stopSandbox} {
+			if status.Code(err) != want {
+				t.Errorf("%s: got %v, want %s", id, err, want)
+			}
 		}
 	}
 }

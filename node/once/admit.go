@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -34,7 +35,11 @@ func (p *Pods) Admit(ctx context.Context, namespace, name, uid string) error {
 		return err
 	}
 	for !p.cfg.Locks.mayRun(uid) {
-		if err := p.acquire(ctx, pod); err != nil {
+		wait := p.awaitThaw
+		if p.cfg.Locks.needsGrant(uid) {
+			wait = p.acquire
+		}
+		if err := wait(ctx, pod); err != nil {
 			return err
 		}
 		if now := p.cached(identityOf(pod), uid); now != nil && !isOnce(now) {
@@ -42,6 +47,21 @@ func (p *Pods) Admit(ctx context.Context, namespace, name, uid string) error {
 		}
 	}
 	return fence.Ensure(ctx, p.cfg.Binary, p.cfg.Locks.cfg.FenceDir)
+}
+
+// awaitThaw returns when the pod is no longer frozen.
+func (p *Pods) awaitThaw(ctx context.Context, pod *corev1.Pod) error {
+	changed, cancel := p.cfg.Locks.changed.Add()
+	defer cancel()
+	for slices.Contains(p.cfg.Locks.Frozen(), string(pod.UID)) {
+		select {
+		case <-changed:
+		case <-time.After(syncEvery):
+		case <-ctx.Done():
+			return fmt.Errorf("the pod is frozen: %s", p.whyNoLease())
+		}
+	}
+	return nil
 }
 
 // lookUp finds a pod. This informer may be behind the kubelet's. For a pod that needs a lock,
@@ -87,7 +107,7 @@ func (p *Pods) acquire(ctx context.Context, pod *corev1.Pod) error {
 			err = errGone
 		}
 	}
-	if err != nil && p.cfg.Locks.mayRun(lock.UID) {
+	if err != nil && !p.cfg.Locks.needsGrant(lock.UID) {
 		err = errors.Join(err, p.cfg.Locks.release(lock.UID))
 	}
 	return err

@@ -30,7 +30,7 @@ type Locks struct {
 	cfg        LocksConfig
 	findCgroup func(uid string) fence.Cgroup
 	now        func() time.Duration
-	changed    wake.All // fires when the pods in state change
+	changed    wake.All // fires when the pods in state change or may have been thawed
 
 	mu     sync.Mutex
 	state  fence.State
@@ -50,13 +50,13 @@ func OpenLocks(cfg LocksConfig) (*Locks, error) {
 	if err != nil {
 		return nil, err
 	}
-	state.Reset = cfg.Reset
+	state.Reset, state.FreezeFor = cfg.Reset, cfg.Reset.FreezeFor()
 	l := &Locks{cfg: cfg, findCgroup: fence.FindCgroup, now: fence.Now, state: state, wanted: map[string]request{}, pinned: pins, wantedPins: pins}
 	return l, l.update(l.sparePinnedLocked)
 }
 
-// update changes the state, first on disk for the fence and then in memory. If the lease has
-// expired, it revokes the pods before the change, so that no change can revive them.
+// update changes the state, first on disk for the fence and then in memory. If the fence may
+// have begun to kill the pods, it revokes them before the change, so that no change can revive them.
 func (l *Locks) update(change func(*fence.State)) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,7 +74,7 @@ func (l *Locks) updateLocked(change func(*fence.State)) error {
 		if err := fence.Save(l.cfg.FenceDir, next); err != nil {
 			return err
 		}
-		if !samePods {
+		if !samePods || l.state.Expired(l.now()) {
 			l.changed.Fire()
 		}
 	}
@@ -91,7 +91,7 @@ func (l *Locks) current() fence.State {
 func (l *Locks) currentLocked() fence.State {
 	s := l.state
 	s.Pods = slices.Clone(s.Pods)
-	if s.Expired(l.now()) {
+	if s.Revokes(l.now()) {
 		for i := range s.Pods {
 			s.Pods[i].Revoked = true
 		}
@@ -202,7 +202,57 @@ func (l *Locks) mayRun(uid string) bool {
 
 // runs reports whether a pod has its identity and the node its lease.
 func (l *Locks) runs(s fence.State, uid string) bool {
-	return !s.Expired(l.now()) && slices.ContainsFunc(s.Pods, func(p fence.Pod) bool { return p.UID == uid && !p.Revoked })
+	return !s.Expired(l.now()) && slices.ContainsFunc(s.Pods, isLive(uid))
+}
+
+// Frozen returns the UIDs of the pods that wait for a new lease.
+func (l *Locks) Frozen() (uids []string) {
+	s := l.current()
+	for _, pod := range s.Pods {
+		if l.standingOf(s, pod) == frozen {
+			uids = append(uids, pod.UID)
+		}
+	}
+	return uids
+}
+
+// standing is what the fence does with a pod.
+type standing int
+
+const (
+	running standing = iota
+	frozen
+	killed
+)
+
+func (l *Locks) standingOf(s fence.State, pod fence.Pod) standing {
+	switch {
+	case pod.Revoked:
+		return killed
+	case s.Expired(l.now()):
+		return frozen
+	}
+	return running
+}
+
+// needsGrant reports whether a pod has neither a pin nor its identity. A frozen pod has its identity.
+func (l *Locks) needsGrant(uid string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return !pinsPod(l.pinned, uid) && !slices.ContainsFunc(l.currentLocked().Pods, isLive(uid))
+}
+
+func isLive(uid string) func(fence.Pod) bool {
+	return func(p fence.Pod) bool { return p.UID == uid && !p.Revoked }
+}
+
+// revoke makes the fence kill a pod.
+func (l *Locks) revoke(uid string) error {
+	return l.update(func(s *fence.State) {
+		if i := slices.IndexFunc(s.Pods, hasUID(uid)); i >= 0 {
+			s.Pods[i].Revoked = true
+		}
+	})
 }
 
 // returnedWithin reports whether the node may have counted as fenced less than d ago.
@@ -226,7 +276,7 @@ func (l *Locks) release(uid string) error {
 	return l.update(func(s *fence.State) { s.Pods = slices.DeleteFunc(s.Pods, hasUID(uid)) })
 }
 
-// AtRisk lists the pods that the fence will kill if the daemon stays down.
+// AtRisk lists the pods that the fence will stop if the daemon stays down.
 func (l *Locks) AtRisk() (identities []string) {
 	s := l.current()
 	for _, pod := range s.Pods {

@@ -48,14 +48,31 @@ func grant(t *testing.T, l *Locks, pod fence.Pod) {
 	must(t, l.Renew(l.now(), []string{pod.Identity}))
 }
 
-func TestExpiredLeaseIsNotRenewed(t *testing.T) {
+func TestFrozenPodContinuesUnlessItWasRevoked(t *testing.T) {
+	for _, fenced := range []bool{false, true} {
+		now := time.Hour
+		l := openLocks(t, t.TempDir(), &now)
+		grant(t, l, fence.Pod{UID: "a", Identity: "ns/db-0", Cgroup: cgroupWith(t, t.TempDir(), "7")})
+		if now += lease; l.mayRun("a") || l.needsGrant("a") || len(l.Frozen()) != 1 || len(report(l).Held) != 1 {
+			t.Fatalf("after the lease: %+v", l.current())
+		}
+		if fenced {
+			must(t, l.Revoke())
+		}
+		if must(t, l.Renew(now, nil)); l.mayRun("a") == fenced || len(l.Frozen()) > 0 {
+			t.Errorf("fenced: %t, state: %+v", fenced, l.current())
+		}
+	}
+}
+
+func TestPodThatWasFrozenForTooLongIsNotThawed(t *testing.T) {
 	now, dir, cgroup := time.Hour, t.TempDir(), t.TempDir()
 	l, pod := openLocks(t, dir, &now), fence.Pod{UID: "a", Identity: "ns/db-0", Cgroup: cgroupWith(t, cgroup, "7")}
 	grant(t, l, pod)
 	if !l.mayRun("a") || !slices.Equal(l.AtRisk(), []string{pod.Identity}) {
 		t.Fatalf("after the grant: %+v", l.current())
 	}
-	now += lease
+	now += lease + fence.ResetOff.FreezeFor()
 	grant(t, l, pod)
 	saved, err := fence.Load(dir)
 	must(t, err)
@@ -100,7 +117,7 @@ func TestNextDaemonTakesOver(t *testing.T) {
 		parked bool
 		away   time.Duration
 		runs   bool
-	}{{"quick restart", false, lease / 2, true}, {"slow restart", false, lease, false}, {"planned stop", true, time.Hour, true}} {
+	}{{"quick restart", false, lease / 2, true}, {"slow restart", false, lease, true}, {"very slow restart", false, time.Hour, false}, {"planned stop", true, time.Hour, true}} {
 		now, dir := time.Hour, t.TempDir()
 		l := openLocks(t, dir, &now)
 		grant(t, l, fence.Pod{UID: "a", Identity: "ns/db-0"})

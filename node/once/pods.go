@@ -60,7 +60,7 @@ type Pods struct {
 	informer  cache.SharedIndexInformer
 	changed   wake.All             // fires when the informer's pods change
 	events    record.EventRecorder // set before the informer has a pod
-	stopped   map[string]bool      // UIDs whose stop was reported in an Event; used only by Run
+	reported  map[string]standing  // by UID, as of the last Event; used only by Run
 	announced []primary.Pin        // pins that were reported in an Event; used only by Run
 
 	mu      sync.Mutex
@@ -177,37 +177,58 @@ func (p *Pods) adoptAll() error {
 	return nil
 }
 
-// sync frees identities, reports stopped pods, and starts the fence again if it has died.
+// sync frees identities, reports what the fence does, and starts the fence again if it has died.
 func (p *Pods) sync(ctx context.Context) error {
 	var errs []error
-	reported, guarded := p.stopped, false
-	p.stopped = map[string]bool{}
-	for _, lock := range p.cfg.Locks.current().Pods {
-		pod := p.cached(lock.Identity, lock.UID)
-		if p.stopped[lock.UID] = lock.Revoked; lock.Revoked && !reported[lock.UID] {
-			p.reportStop(lock.Identity, pod)
+	locks, reported, guarded := p.cfg.Locks, p.reported, false
+	p.reported = map[string]standing{}
+	state := locks.current()
+	for _, lock := range state.Pods {
+		pod, now := p.cached(lock.Identity, lock.UID), locks.standingOf(state, lock)
+		if p.reported[lock.UID] = now; now != reported[lock.UID] {
+			p.report(lock.Identity, pod, reported[lock.UID], now)
 		}
 		over := pod == nil || hasEnded(pod)
 		if over && !lock.Cgroup.Populated() || pod != nil && !isOnce(pod) {
-			errs = append(errs, p.cfg.Locks.release(lock.UID))
+			errs = append(errs, locks.release(lock.UID))
 			p.cfg.Component.Hurry()
-		} else {
-			guarded = true
+			continue
 		}
+		// A deleted pod may still be thawed within its grace period, and then ends gracefully.
+		if now == frozen && (over || pod.DeletionTimestamp != nil && pod.DeletionTimestamp.Time.Before(time.Now())) {
+			errs = append(errs, locks.revoke(lock.UID))
+		}
+		guarded = true
 	}
 	if guarded {
-		errs = append(errs, fence.Ensure(ctx, p.cfg.Binary, p.cfg.Locks.cfg.FenceDir))
+		errs = append(errs, fence.Ensure(ctx, p.cfg.Binary, locks.cfg.FenceDir))
 	}
 	return errors.Join(errs...)
 }
 
-func (p *Pods) reportStop(identity string, pod *corev1.Pod) {
-	why := "the daemon was away or had no contact with a leader"
+func (p *Pods) whyNoLease() string {
 	if s := p.cfg.Component.Status(); !s.Primary {
-		why = s.Why
+		return s.Why
 	}
-	p.cfg.Log.Warn("pod stopped because this node's run lease ended", "pod", identity, "why", why)
+	return "the daemon was away or had no contact with a leader"
+}
+
+// report logs that the fence has frozen, thawed or killed a pod, and records an Event.
+func (p *Pods) report(identity string, pod *corev1.Pod, before, now standing) {
+	ended := fmt.Sprintf("because it must not run twice and the run lease of node %s ended: %s", p.cfg.Node, p.whyNoLease())
+	var kind, reason, text string
+	switch {
+	case now == frozen:
+		kind, reason, text = corev1.EventTypeWarning, "Frozen", "Frozen "+ended
+	case now == killed:
+		kind, reason, text = corev1.EventTypeWarning, "Fenced", "Stopped "+ended
+	case before == frozen:
+		kind, reason, text = corev1.EventTypeNormal, "Thawed", "Continues, because node "+p.cfg.Node+" has a run lease again and the pod was not replaced."
+	default:
+		return
+	}
+	p.cfg.Log.Warn("the fence acted on a pod", "pod", identity, "what", text)
 	if pod != nil {
-		p.events.Eventf(pod, corev1.EventTypeWarning, "Fenced", "Stopped because it must not run twice and the run lease of node %s ended: %s", p.cfg.Node, why)
+		p.events.Event(pod, kind, reason, text)
 	}
 }

@@ -15,6 +15,7 @@ type Status struct {
 	Running int       `json:"running"`           // pods that hold an identity
 	Pinned  []string  `json:"pinned,omitempty"`  // those of them that need no lease, as namespace/name
 	Stopped []string  `json:"stopped,omitempty"` // by the fence, as namespace/name
+	Frozen  []string  `json:"frozen,omitempty"`  // those of them that continue if they were not replaced
 	Waiting []Waiting `json:"waiting,omitempty"`
 }
 
@@ -27,12 +28,15 @@ type Waiting struct {
 // Status may be called at any time.
 func (p *Pods) Status() Status {
 	s := Status{Status: p.cfg.Component.Status()}
-	for _, lock := range p.cfg.Locks.current().Pods {
-		switch {
+	state := p.cfg.Locks.current()
+	for _, lock := range state.Pods {
+		switch standing := p.cfg.Locks.standingOf(state, lock); {
 		case lock.Cgroup == "":
 			s.Warnings = append(s.Warnings, "the fence cannot stop pod "+lock.Identity+", which has no cgroup: leave the kubelet's cgroups-per-qos on")
-		case lock.Revoked:
+		case standing == killed:
 			s.Stopped = append(s.Stopped, lock.Identity)
+		case standing == frozen:
+			s.Stopped, s.Frozen = append(s.Stopped, lock.Identity), append(s.Frozen, lock.Identity)
 		default:
 			s.Running++
 		}

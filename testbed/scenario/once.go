@@ -20,6 +20,7 @@ func (b *Bed) Once(ctx context.Context) error {
 		oncePart{"an invalid policy is rejected", (*onceBed).invalidPolicy},
 		oncePart{"a volume follows a deleted pod", (*onceBed).volumeFollows},
 		oncePart{"a partition moves pods to the primary side", (*onceBed).partition},
+		oncePart{"a frozen pod continues after all nodes were alone", (*onceBed).allAlone},
 		oncePart{"a killed daemon loses its pods", (*onceBed).killedDaemon},
 		oncePart{"a planned stop keeps pods", (*onceBed).plannedStop})
 	if err != nil {
@@ -68,9 +69,27 @@ func (o *onceBed) partition(ctx context.Context) error {
 		o.isolate(leader), o.moved(rest, ids...),
 		o.runOn(rest, everywhere), o.runOn([]string{leader}, everywhere),
 		o.component(rest...), o.outside(leader), o.tellsSide(rest[0]), o.tellsSide(leader),
-		o.reports("db-0 as stopped", func(s testbed.RunOnce) bool { return slices.Contains(s.Stopped, o.name+"/db-0") }, leader),
-		o.event(leader, "db-0", "Fenced", ""), o.event(rest[0], "db-0", "Replaced", ""),
+		o.reports("db-0 as frozen", func(s testbed.RunOnce) bool { return slices.Contains(s.Frozen, o.name+"/db-0") }, leader),
+		o.event(leader, "db-0", "Frozen", ""), o.event(rest[0], "db-0", "Replaced", ""),
 		o.heal, o.waitHealthy, o.runOn(rest, ids...), o.keptVolume("db-0"))
+}
+
+// allAlone cuts all links, as a switch does when it reboots.
+func (o *onceBed) allAlone(ctx context.Context) error {
+	_, node, err := o.roles(ctx)
+	if err != nil {
+		return err
+	}
+	if err := o.launch(workload{name: "db", prefers: node}, workload{kind: kindJob, name: "job", prefers: node})(ctx); err != nil {
+		return err
+	}
+	return o.undisturbed(ctx, []string{"db-0", "job"},
+		o.inject("isolate each", o.Isolate, o.Nodes...),
+		o.reports("two frozen pods", func(s testbed.RunOnce) bool {
+			return slices.Contains(s.Frozen, o.name+"/db-0") && len(s.Frozen) >= 2
+		}, node),
+		o.fallSilent("db-0", "job"),
+		o.heal, o.waitHealthy, o.event(node, "db-0", "Thawed", ""))
 }
 
 func (o *onceBed) killedDaemon(ctx context.Context) error {

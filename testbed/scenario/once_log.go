@@ -104,12 +104,18 @@ func (o *onceBed) runOn(nodes []string, identities ...string) step {
 	}
 }
 
+// fallSilent waits until the identities run nowhere.
+func (o *onceBed) fallSilent(identities ...string) step {
+	return func(ctx context.Context) error {
+		return o.await(ctx, "pods stop", identities, func(id string) bool { return o.log.latest(id, o.Nodes).Last < heartbeat.Now()-silence })
+	}
+}
+
 // stayDown waits until the identities run nowhere. They must not start again for as long
 // as a replacement would take.
 func (o *onceBed) stayDown(identities ...string) step {
 	return func(ctx context.Context) error {
-		err := o.await(ctx, "pods stop", identities, func(id string) bool { return o.log.latest(id, o.Nodes).Last < heartbeat.Now()-silence })
-		if err != nil {
+		if err := o.fallSilent(identities...)(ctx); err != nil {
 			return err
 		}
 		stopped := heartbeat.Now()

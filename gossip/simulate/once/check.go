@@ -121,6 +121,8 @@ func (s *state) violated() Property {
 		return Undisturbed
 	case s.needless:
 		return Spared
+	case s.hasty:
+		return Resumes
 	}
 	return ""
 }

@@ -56,6 +56,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		Config{2, leader, Partition, 1, AwaitAbsent, Full},
 		Config{2, leader, Kill, 1, ReportHeld, Full},
 		Config{2, leader, Freeze, 1, RevokeFenced, Full},
+		Config{2, leader, Partition, 1, RevokeFenced, Full},
 		Config{2, leader, PlannedStop, 1, ParkLeaving, Full},
 		Config{2, witness, Partition, 2, ParkDisarmed, Full},
 		Config{2, leader, Pinning | Partition, 2, StorePinFirst, Full},
@@ -70,6 +71,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		Config{2, leader, PlannedStop, 1, LeaveLast, Full},
 	)
 	expect(t, Spared, Config{2, leader, Kill, 1, DisarmDecider, Full})
+	expect(t, Resumes, Config{2, leader, Partition, 1, FreezeFirst, Full})
 	expect(t, Progress, Config{2, leader, Removal, 1, AllMayForm, Full})
 }
 

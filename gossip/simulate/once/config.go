@@ -60,7 +60,7 @@ const (
 	IgnoreExpired  Rule = "the fence ignores an expired lease"
 	AwaitAbsent    Rule = "grants wait for the leases of absent members"
 	ReportHeld     Rule = "the leader learns what members hold"
-	RevokeFenced   Rule = "a fenced member stops its pods before it joins"
+	RevokeFenced   Rule = "a fenced member kills its pods before it joins"
 	ParkLeaving    Rule = "a leaving member is parked"
 	ParkDisarmed   Rule = "a disarmed member is parked"
 	DisarmLeaving  Rule = "a leaving member disarms its fence"
@@ -71,6 +71,7 @@ const (
 	ReportPins     Rule = "a member reports a pin for as long as it relies on it"
 	PinHeld        Rule = "only a pod that has its identity is pinned"
 	DisarmDecider  Rule = "the decider of two members disarms its fence"
+	FreezeFirst    Rule = "the fence freezes a pod instead of killing it"
 )
 
 // Property is something that must hold.
@@ -83,5 +84,6 @@ const (
 	OnePrimary  Property = "at most one component can confirm leases"
 	Undisturbed Property = "a planned stop disturbs no pod"
 	Spared      Property = "a fence stops no pod that the other nodes could not replace"
+	Resumes     Property = "a fence kills no pod unless a record counts its node as fenced"
 	Progress    Property = "after healing, the identity can run in a component of all members"
 )

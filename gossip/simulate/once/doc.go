@@ -23,7 +23,7 @@
 // # Limits
 //
 // Query, promise and revocation are one step for all members. Attempts and renewals reach each
-// member separately, late or never. A pod starts with its grant and dies at once. The network
+// member separately, late or never. A pod starts with its grant, and is frozen or dies at once. The network
 // has at most two sides. All nodes know the same registered members, none runs an older version,
 // and only machines that are off are removed. No pin is given up. The model shows that progress is always possible,
 // not that it happens in time.

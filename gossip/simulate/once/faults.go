@@ -26,7 +26,7 @@ func (m *model) faults(s *state, step emit) {
 		fault(Pause, isUp, "pause", self, func(s *state) { s.nodes[i].status = paused })
 		fault(Freeze, isUp, "freeze", self, func(s *state) { s.nodes[i].status = frozen })
 		fault(PlannedStop, isUp && !n.leaving, "ask to leave", self, func(s *state) { s.nodes[i].leaving = true })
-		fault(PodExit, isUp && n.runs, "end the pod", self, func(s *state) { s.nodes[i].runs = false })
+		fault(PodExit, n.suspended || isUp && n.runs, "end the pod", self, func(s *state) { s.nodes[i].runs, s.nodes[i].suspended = false, false })
 		fault(Pinning, isUp && (n.runs || n.wantsPin), "change the pin", self, func(s *state) { s.nodes[i].wantsPin = !n.wantsPin })
 		fault(Removal, s.registered() != self, "remove", self, func(s *state) { m.remove(s, i) })
 	}

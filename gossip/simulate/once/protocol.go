@@ -110,6 +110,7 @@ func (m *model) startTerm(s *state, leader int, step emit) {
 				n.stream = stream{attempt: record{content: content, term: t}, members: present, leaving: n.leaving, pins: m.reportsPin(n)}
 				if v.fenced.has(i) && m.follows(RevokeFenced) {
 					m.fence(s, i)
+					n.suspended = false
 				}
 			}
 			if s.nodes[leader].lead = lead; !v.tie {
@@ -185,11 +186,15 @@ func (m *model) renew(s *state, i int) {
 	}
 	switch {
 	case n.stream.leaving:
-		n.disarmed = m.follows(DisarmLeaving)
+		if n.disarmed = m.follows(DisarmLeaving); n.disarmed {
+			n.thaw()
+		}
 	case m.needsNoLease(s, i):
 		n.disarmed, n.runs = true, n.runs || n.stream.granted
+		n.thaw()
 	case n.stream.stale == 0 || !m.follows(IgnoreExpired):
 		n.disarmed, n.runs = false, n.runs || n.stream.granted
+		n.thaw()
 	}
 	if !n.stream.leaving {
 		n.pinned = n.wantsPin && m.reportsPin(n) && (n.stream.pins || !m.follows(StorePinFirst))
@@ -241,7 +246,7 @@ func (m *model) timeOut(s *state, i int) {
 		}
 	}
 	if n.status == paused {
-		n.overdue = n.holds() && !n.disarmed
+		n.overdue = n.runs && n.holds() && !n.disarmed
 		return
 	}
 	if n.holds() && !n.disarmed && n.record.formed && m.TieBreaker == primary.TieLeader && m.Faults&Removal == 0 {
@@ -253,6 +258,7 @@ func (m *model) timeOut(s *state, i int) {
 // fence ends a node's lease.
 func (m *model) fence(s *state, i int) {
 	if n := &s.nodes[i]; n.holds() && !n.disarmed {
-		n.runs, s.disturbed = false, m.Faults == PlannedStop
+		n.runs, n.suspended = false, m.follows(FreezeFirst)
+		s.disturbed, s.hasty = m.Faults == PlannedStop, !n.suspended
 	}
 }

@@ -88,15 +88,18 @@ type node struct {
 
 	leaving, left    bool
 	runs, disarmed   bool
+	suspended        bool // the fence has frozen its pod
 	wantsPin, pinned bool // the annotation, and whether the node relies on its pin
 
 	expiredFor set // these nodes have not answered since this one's timeout
 	overdue    bool
 }
 
-func (n *node) holds() bool { return n.runs && !n.pinned }
+func (n *node) holds() bool { return (n.runs || n.suspended) && !n.pinned }
 
 func (n *node) parks() bool { return n.holds() && (n.disarmed || n.leaving) }
+
+func (n *node) thaw() { n.runs, n.suspended = n.runs || n.suspended, false }
 
 func (n *node) stopDaemon() {
 	n.status, n.stream, n.lead, n.leaving, n.left = noDaemon, stream{}, leadership{}, false, false
@@ -104,7 +107,7 @@ func (n *node) stopDaemon() {
 
 func (n *node) powerOff() {
 	n.stopDaemon()
-	n.status, n.runs, n.disarmed, n.overdue = off, false, true, false
+	n.status, n.runs, n.suspended, n.disarmed, n.overdue = off, false, false, true, false
 }
 
 // disks counts the disks that each machine has lost. IDs derive from it.
@@ -120,8 +123,9 @@ type state struct {
 	witnessDown bool
 	partitioned set // the nodes that are partitioned from node 0
 	faults      uint8
-	disturbed   bool // a fence has killed a pod, although all stops were planned
+	disturbed   bool // a fence has stopped a pod, although all stops were planned
 	needless    bool // a fence has stopped a pod that nobody could replace
+	hasty       bool // a fence has killed a pod that was not revoked
 }
 
 func (s *state) where(test func(*node) bool) (found set) {
