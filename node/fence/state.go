@@ -21,6 +21,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -40,12 +41,16 @@ var errDamaged = errors.New("the file is damaged")
 // Pod is a pod that the fence watches.
 type Pod struct {
 	UID      string `json:"uid"`
-	Identity string `json:"identity"` // namespace/name
+	Identity string `json:"identity"`         // namespace/name
+	Claims   string `json:"claims,omitempty"` // identities that it shares with other pods here, separated by spaces
 	Cgroup   Cgroup `json:"cgroup"`
 	// Revoked is set if the pod may have been replaced. It is killed even if the node has a new
 	// lease.
 	Revoked bool `json:"revoked,omitempty"`
 }
+
+// Identities returns all that the pod must hold, its own first.
+func (p Pod) Identities() []string { return append([]string{p.Identity}, strings.Fields(p.Claims)...) }
 
 // State is what the daemon tells the fence.
 type State struct {

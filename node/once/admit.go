@@ -94,7 +94,7 @@ func (p *Pods) get(ctx context.Context, namespace, name, uid string) (*corev1.Po
 
 // acquire locks the pod's identity. It also returns when the pod no longer needs the lock.
 func (p *Pods) acquire(ctx context.Context, pod *corev1.Pod) error {
-	lock := fence.Pod{UID: string(pod.UID), Identity: identityOf(pod), Cgroup: p.cfg.Locks.findCgroup(string(pod.UID))}
+	lock := p.lockOf(pod)
 	err := p.awaitGrant(ctx, pod, lock)
 	if err == nil && p.cfg.Locks.returnedWithin(replaceWithin) {
 		patch := fmt.Appendf(nil, `{"metadata":{"uid":%q,"annotations":{%q:%q}}}`, pod.UID, admittedAnnotation, time.Now().UTC().Format(time.RFC3339Nano))
@@ -127,7 +127,7 @@ func (p *Pods) awaitGrant(ctx context.Context, pod *corev1.Pod, lock fence.Pod) 
 	for reported := ""; ; {
 		side := p.cfg.Component.Status()
 		if !side.Enforced {
-			if err := locks.update(func(s *fence.State) { locks.grantLocked(s, []string{lock.Identity}) }); err != nil {
+			if err := locks.update(func(s *fence.State) { locks.grantLocked(s, lock.Identities()) }); err != nil {
 				return err
 			}
 		}
@@ -140,11 +140,14 @@ func (p *Pods) awaitGrant(ctx context.Context, pod *corev1.Pod, lock fence.Pod) 
 		select {
 		case <-granted:
 		case <-ctx.Done():
-			return fmt.Errorf("the pod must not run twice, and waits: %s", whyWaiting(side, pinnedOn))
+			return fmt.Errorf("the pod must not run twice, and waits: %s", whyWaiting(side, lock, pinnedOn))
 		case <-tick.C:
+			if now := p.cached(lock.Identity, lock.UID); now != nil {
+				lock.Claims = claimLocks(now)
+			}
 			givenUp, pinnedOn = p.checkPins(ctx, pod)
 			locks.want(lock, givenUp)
-			if why := whyWaiting(side, pinnedOn); why != reported {
+			if why := whyWaiting(side, lock, pinnedOn); why != reported {
 				p.setWaiting(lock.Identity, why)
 				p.events.Eventf(pod, corev1.EventTypeWarning, "WaitsForPrimary", "The pod must not run twice, and waits: %s", why)
 				reported = why

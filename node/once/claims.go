@@ -14,10 +14,26 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/mootkube/moot/gossip/primary"
+	"github.com/mootkube/moot/node/fence"
 	"github.com/mootkube/moot/sched/partition"
 )
 
 const readClaimWithin = 2 * time.Second
+
+// claimLocks returns the identities of a pod's exclusive claims, for [fence.Pod]. The second slash
+// keeps them apart from the names of pods.
+func claimLocks(pod *corev1.Pod) string {
+	var identities []string
+	for _, name := range partition.ExclusiveClaims(pod) {
+		identities = append(identities, pod.Namespace+"/pvc/"+name)
+	}
+	return strings.Join(identities, " ")
+}
+
+func (p *Pods) lockOf(pod *corev1.Pod) fence.Pod {
+	uid := string(pod.UID)
+	return fence.Pod{UID: uid, Identity: identityOf(pod), Claims: claimLocks(pod), Cgroup: p.cfg.Locks.findCgroup(uid)}
+}
 
 // claimID returns a claim as NAME=UID, the form in which a pin lists it.
 func (p *Pods) claimID(ctx context.Context, namespace, name string) (string, error) {

@@ -110,11 +110,11 @@ func (l *Locks) Report(r *primary.Report) {
 	s := l.currentLocked()
 	for _, pod := range s.Pods {
 		if holds(pod) {
-			r.Held = append(r.Held, pod.Identity)
+			r.Held = append(r.Held, pod.Identities()...)
 		}
 	}
 	for _, pod := range l.wanted {
-		r.Wanted = append(r.Wanted, pod.Identity)
+		r.Wanted = append(r.Wanted, pod.Identities()...)
 		r.GivenUp = append(r.GivenUp, pod.givenUp...)
 	}
 	r.Disarmed, r.Pins = !s.Armed, l.pinsToStoreLocked(s)
@@ -167,12 +167,19 @@ func (l *Locks) Check() error {
 	return fence.Save(l.cfg.FenceDir, l.currentLocked())
 }
 
-// grantLocked gives each identity to one of the pods that want it.
+// grantLocked gives each name to one of the pods that want it. The pod also needs each of its
+// claims, either granted or from a pod that runs here. It takes all or nothing, so two nodes cannot
+// block each other.
 func (l *Locks) grantLocked(s *fence.State, granted []string) {
 	for uid, pod := range l.wanted {
 		inUse := slices.ContainsFunc(s.Pods, func(p fence.Pod) bool { return p.Identity == pod.Identity && holds(p) }) ||
 			slices.ContainsFunc(l.pinned, func(p primary.Pin) bool { return p.Identity == pod.Identity })
-		if slices.Contains(granted, pod.Identity) && !inUse {
+		lacks := func(identity string) bool {
+			return !slices.Contains(granted, identity) && !slices.ContainsFunc(s.Pods, func(p fence.Pod) bool {
+				return !p.Revoked && slices.Contains(p.Identities(), identity)
+			})
+		}
+		if !inUse && !slices.ContainsFunc(pod.Identities(), lacks) {
 			s.Pods = append(slices.DeleteFunc(s.Pods, hasUID(uid)), pod.Pod)
 		}
 	}
@@ -267,6 +274,15 @@ func (l *Locks) adopt(pod fence.Pod) error {
 	return l.update(func(s *fence.State) {
 		if !slices.ContainsFunc(s.Pods, hasUID(pod.UID)) && !pinsPod(l.pinned, pod.UID) {
 			s.Pods = append(s.Pods, pod)
+		}
+	})
+}
+
+// setClaims changes the claims of a pod that already has its name.
+func (l *Locks) setClaims(uid, claims string) error {
+	return l.update(func(s *fence.State) {
+		if i := slices.IndexFunc(s.Pods, hasUID(uid)); i >= 0 {
+			s.Pods[i].Claims = claims
 		}
 	})
 }

@@ -111,6 +111,30 @@ func TestOnePodOfANameRunsOnANode(t *testing.T) {
 	}
 }
 
+func TestPodsOfANodeShareAClaim(t *testing.T) {
+	const data, logs = "ns/pvc/data", "ns/pvc/logs"
+	now := time.Hour
+	l := openLocks(t, t.TempDir(), &now)
+	starts := func(uid, claims string, granted ...string) bool {
+		l.want(fence.Pod{UID: uid, Identity: "ns/" + uid, Claims: claims, Cgroup: cgroupWith(t, t.TempDir(), "7")}, nil)
+		defer l.withdraw(uid)
+		must(t, l.Renew(now, append(granted, "ns/"+uid)))
+		return l.mayRun(uid)
+	}
+	if starts("a", data+" "+logs, logs) || len(report(l).Held) > 0 {
+		t.Fatal("a pod took a part of its claims")
+	}
+	if !starts("a", data, data) || !starts("b", data) {
+		t.Fatal("two pods cannot share a claim")
+	}
+	if must(t, l.release("a")); !slices.Contains(report(l).Held, data) {
+		t.Fatal("the claim was freed before its last pod")
+	}
+	if must(t, l.Revoke()); starts("c", data) {
+		t.Error("a pod got the claim from a revoked one")
+	}
+}
+
 func TestNextDaemonTakesOver(t *testing.T) {
 	for _, tt := range []struct {
 		name   string

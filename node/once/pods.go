@@ -5,6 +5,8 @@
 // pod. [Pods.Run] frees the identity when the pod's processes are gone. [Locks] connects both to
 // package primary and package fence.
 //
+// Each of a pod's exclusive claims is an identity too. It belongs to the node, whose pods share it.
+//
 // A pinned pod starts like the others. Once the primary component has stored its pin, it leaves the
 // fence's state for a file that survives reboots, and needs neither a grant nor the lease.
 //
@@ -166,8 +168,8 @@ func (p *Pods) adoptAll() error {
 		if current[uid] = isOnce(pod) && !hasEnded(pod); !current[uid] || p.seen[uid] {
 			continue
 		}
-		if cgroup := p.cfg.Locks.findCgroup(uid); cgroup.Populated() {
-			if err := p.cfg.Locks.adopt(fence.Pod{UID: uid, Identity: identityOf(pod), Cgroup: cgroup}); err != nil {
+		if lock := p.lockOf(pod); lock.Cgroup.Populated() {
+			if err := p.cfg.Locks.adopt(lock); err != nil {
 				return err
 			}
 		}
@@ -193,6 +195,9 @@ func (p *Pods) sync(ctx context.Context) error {
 			errs = append(errs, locks.release(lock.UID))
 			p.cfg.Component.Hurry()
 			continue
+		}
+		if pod != nil && claimLocks(pod) != lock.Claims { // it started before its claims were marked
+			errs = append(errs, locks.setClaims(lock.UID, claimLocks(pod)))
 		}
 		// A deleted pod may still be thawed within its grace period, and then ends gracefully.
 		if now == frozen && (over || pod.DeletionTimestamp != nil && pod.DeletionTimestamp.Time.Before(time.Now())) {

@@ -70,8 +70,11 @@ func (p *Pods) setWaiting(identity, why string) {
 	}
 }
 
-func whyWaiting(s primary.Status, pinnedOn []string) string {
-	const earlier = "an earlier pod of this name is still running"
+func whyWaiting(s primary.Status, lock fence.Pod, pinnedOn []string) string {
+	earlier := "an earlier pod of this name is still running"
+	if lock.Claims != "" {
+		earlier = "a pod on another node with one of its claims, or " + earlier
+	}
 	switch {
 	case s.Enforced && !s.Primary:
 		return "its node is not on the primary side: " + s.Why
