@@ -260,7 +260,7 @@ bin/testbed-csi:
 
 accept-once accept-once-etcd accept-once-rounds: bin/testbed-csi
 
-accept-once: bin/accept ## StatefulSets and Jobs move in a partition and after a killed daemon, and never run twice (root)
+accept-once: bin/accept ## StatefulSets and Jobs move in a partition, outlast a killed daemon, and never run twice (root)
 	bin/accept once
 
 accept-once-etcd: bin/accept ## an etcd StatefulSet loses nodes, and its pods run elsewhere within 20 s; local volumes (root)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/gossip"
+	"github.com/mootkube/moot/gossip/ping"
 	"github.com/mootkube/moot/gossip/primary"
 	"github.com/mootkube/moot/node/atomicfile"
 	"github.com/mootkube/moot/node/fence"
@@ -59,6 +60,11 @@ func (n *Node) openRunOnce(r *replica, self primary.Member, cluster string) (*ru
 		Upstream: func() (string, <-chan struct{}) { return r.agent.Upstream() },
 		Dial: func(ctx context.Context, name string) (net.Conn, error) {
 			return r.agent.Dial(ctx, name, gossip.ProtocolPrimary)
+		},
+		RenewFence: func(ctx context.Context, m primary.Member, last primary.FenceReply, start time.Duration) (primary.FenceReply, error) {
+			after := ping.Stamp{Boot: ping.Boot(last.Boot), Clock: last.Clock}
+			reply, err := r.agent.PingFence(ctx, m.Name, after, fence.Renewal{Start: start, StopsWithin: m.StopsWithin}.Payload())
+			return primary.FenceReply{Boot: uint64(reply.Boot), Clock: reply.Clock, Holds: fence.ParseHolds(reply.Payload)}, err
 		},
 	})}, nil
 }

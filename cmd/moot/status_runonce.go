@@ -38,6 +38,7 @@ func onceLines(s *node.RunOnceStatus) (lines []string) {
 		{slices.DeleteFunc(slices.Clone(s.Stopped), func(pod string) bool { return slices.Contains(s.Frozen, pod) }), "stopped here because the run lease ended"},
 		{s.Absent, "lost; none start until the run lease there has ended"},
 		{s.Parked, "daemon stopped on purpose; pods stay there until it returns or is removed"},
+		{s.Stalled, "daemon does not answer; the leader renews the run lease there"},
 		{s.Fenced, "fenced; only pinned pods may run there"},
 	} {
 		if len(group.names) > 0 {

@@ -57,6 +57,10 @@ type Config struct {
 	// leads, or "" during an election. The channel is closed when that may have changed.
 	Upstream func() (name string, changed <-chan struct{})
 	Dial     func(ctx context.Context, name string) (net.Conn, error)
+	// RenewFence pings the fence of a member whose daemon does not answer. last is its previous
+	// reply, if any. Unless start is zero, the fence takes a lease from that reading of its clock,
+	// provided that it has not rebooted since last and that its pods stop within m.StopsWithin.
+	RenewFence func(ctx context.Context, m Member, last FenceReply, start time.Duration) (FenceReply, error)
 	// Clock is the fence's clock. It cannot be set, and keeps running while the machine is
 	// suspended.
 	Clock func() time.Duration

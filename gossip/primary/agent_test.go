@@ -241,6 +241,7 @@ func TestRandomFaults(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			simulate(t, "abcde"[:2+seed%4], []TieBreaker{TieLeader, TieWitness, TieNone}[seed%3], 'b', func(c *cluster) {
+				c.change(func() { c.fencesAnswer = seed%5 > 0 })
 				for range 50 {
 					c.randomFault(random)
 					pass(time.Millisecond << random.IntN(15))

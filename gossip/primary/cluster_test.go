@@ -25,10 +25,11 @@ type cluster struct {
 	machines   map[rune]*machine
 	streams    sync.WaitGroup
 
-	mu          sync.Mutex
-	changed     chan struct{}
-	isolated    string
-	switchedOff bool // every node is alone
+	mu           sync.Mutex
+	changed      chan struct{}
+	isolated     string
+	fencesAnswer bool
+	switchedOff  bool // every node is alone
 }
 
 type machine struct {
@@ -118,6 +119,17 @@ func (c *cluster) dial(from, to rune) (net.Conn, error) {
 	return client, nil
 }
 
+func (c *cluster) renewFence(from, to rune, start time.Duration) (FenceReply, error) {
+	c.mu.Lock()
+	answers, latency := c.fencesAnswer && c.linkedLocked(from, to), c.machines[to].latency
+	c.mu.Unlock()
+	if !answers {
+		return FenceReply{}, errors.New("unreachable")
+	}
+	<-time.After(latency)
+	return c.machines[to].fence.renewDirectly(start), nil
+}
+
 // forward copies one direction of a connection. Like TCP, it delivers data delayed by a partition
 // once the partition heals.
 func (c *cluster) forward(in, out net.Conn, from, to rune) {
@@ -177,7 +189,10 @@ func (c *cluster) start(nodes string) {
 			Save:     func(state State) error { return c.save(m, state) },
 			Upstream: func() (string, <-chan struct{}) { return c.upstream(name) },
 			Dial:     func(_ context.Context, to string) (net.Conn, error) { return c.dial(name, rune(to[0])) },
-			Clock:    m.fence.clock, Log: slog.New(slog.DiscardHandler),
+			RenewFence: func(_ context.Context, to Member, _ FenceReply, start time.Duration) (FenceReply, error) {
+				return c.renewFence(name, rune(to.Name[0]), start)
+			},
+			Clock: m.fence.clock, Log: slog.New(slog.DiscardHandler),
 		})
 		ctx, cancel := context.WithCancel(c.t.Context())
 		var running sync.WaitGroup

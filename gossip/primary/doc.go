@@ -28,6 +28,12 @@
 // grants, because the next leader learns them from the members. A member whose fence is disarmed is
 // parked, and the record lists its identities.
 //
+// # Stalled members
+//
+// The leader also pings the fence of each lost member, and returns a reading of that fence's clock
+// as a lease in the same way. When the last lease of the member's daemon has ended, the record lists
+// what the fence holds, and other identities are granted again. Fences never renew each other.
+//
 // # Pins
 //
 // A member asks for a [Pin] on an identity that it holds, which starts a term. Once the component
@@ -39,5 +45,6 @@
 // # Goroutines
 //
 // [Agent.Run] has one goroutine for this node as a member, one for it as the leader, and one that
-// checks the witness. [Agent.Serve] is called for each stream from another member.
+// checks the witness. The leader has one more for each lost member.
+// [Agent.Serve] is called for each stream from another member.
 package primary

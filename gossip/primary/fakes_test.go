@@ -90,6 +90,24 @@ func (f *memoryFence) Revoke() error {
 	return nil
 }
 
+// renewDirectly is the fence's side of [Config.RenewFence].
+func (f *memoryFence) renewDirectly(start time.Duration) (reply FenceReply) {
+	thawed := false
+	f.with(func() {
+		if reply.Clock = f.clock(); !f.armed || f.pinned || !f.runs && !f.frozen {
+			return
+		}
+		reply.Holds = []uint32{Digest(testIdentity)}
+		if f.deadline = max(f.deadline, start+testLease); f.frozen && f.clock() < f.deadline {
+			f.runs, f.frozen, thawed = true, false, true
+		}
+	})
+	if thawed {
+		f.started()
+	}
+	return reply
+}
+
 func (*memoryFence) Check() error { return nil }
 
 type memoryWitness struct {

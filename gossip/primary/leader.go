@@ -20,10 +20,6 @@ const (
 	// leaseRounds is how many requests it takes to read a member's clock, have all members
 	// confirm, and return the reading as a lease.
 	leaseRounds = 3
-	// After outage without a component, which is longer than an election, the network itself may
-	// have been down. The remaining members then get regroupWithin to return.
-	outage        = 8 * time.Second
-	regroupWithin = 15 * time.Second
 )
 
 // leader runs terms for the members that are connected to this node.
@@ -33,8 +29,8 @@ type leader struct {
 	hurried atomic.Bool
 
 	// Only run uses these fields.
-	attempted Term                     // the last term that this leader proposed
-	expiry    map[string]time.Duration // when the pods of each absent member have stopped, by ID
+	attempted Term                   // the last term that this leader proposed
+	lost      map[string]*lostMember // absent and stalled members, by ID
 
 	mu        sync.Mutex
 	followers map[string]*follower // by ID
@@ -160,7 +156,7 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 		return Record{}, err
 	}
 	component := cfg.TieBreaker.component(base.Staying(reports), cfg.Self.ID, cmp.Or(r.witness, base.Newest().Witness))
-	record := base.Attempt(term, component, reports, r.registered, l.trackLeases(base.Term, term, promises, r.registered))
+	record := base.Attempt(term, component, reports, r.registered, l.trackLeases(base, term, promises, r.registered))
 	if vote.witness != "" {
 		ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 		defer cancel()
@@ -169,35 +165,16 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 	return record, err
 }
 
-// trackLeases returns a function that records when the pods of an absent member will have stopped,
-// and reports whether that time has passed.
-func (l *leader) trackLeases(base, term Term, promises []answer, registered []Member) func(Member) bool {
-	now, known := l.agent.cfg.Clock(), l.expiry
-	if base != l.attempted {
-		known = nil // another leader may have renewed them
-	}
-	l.attempted, l.expiry = term, map[string]time.Duration{}
-	idle := slices.MinFunc(promises, func(a, b answer) int { return cmp.Compare(a.Idle, b.Idle) }).Idle
-	return func(m Member) bool {
-		expiry, ok := known[m.ID]
-		if !ok {
-			expiry = now - idle + m.StopsWithin
-		}
-		if idle >= outage && includes(registered, m.ID) {
-			expiry = max(expiry, now+regroupWithin)
-		}
-		if now < expiry {
-			l.expiry[m.ID] = expiry
-		}
-		return now >= expiry
-	}
-}
-
 // renew hands out leases and identities until the record is out of date.
 func (l *leader) renew(ctx context.Context, r roster, record Record, promises, last []answer) error {
+	defer l.renewFences(ctx, r)()
 	confirmed := promises // all members have answered again since these answers
 	for rounds := leaseRounds; ; rounds-- {
 		grants := record.Grants(reportsOf(last))
+		var offers []func()
+		for _, m := range l.lost {
+			offers = append(offers, m.beginRound())
+		}
 		answers, err := l.ask(ctx, r.followers, msgRenew, func(i int) request {
 			return request{Term: record.Term, Lease: confirmed[i].Clock, Granted: grants[confirmed[i].ID]}
 		})
@@ -205,9 +182,12 @@ func (l *leader) renew(ctx context.Context, r roster, record Record, promises, l
 			return err
 		}
 		confirmed, last = last, answers
+		for _, confirm := range offers {
+			confirm()
+		}
 		pause := renewEvery
-		for _, expiry := range l.expiry {
-			pause = min(pause, expiry-l.agent.cfg.Clock())
+		for _, m := range l.lost {
+			pause = min(pause, m.unchangedFor(record, l.agent.cfg.Clock()))
 		}
 		if pause <= 0 || !slices.EqualFunc(promises, answers, samePlace) {
 			return nil

@@ -38,10 +38,13 @@ func (c Component) equal(other Component) bool {
 	return c.Decider == other.Decider && c.Witness == other.Witness && slices.Equal(c.Members, other.Members)
 }
 
-// Parked is a member that keeps its identities without a lease, until it returns or is removed.
+// Parked is a member outside the component that keeps its identities. If its daemon was stopped on
+// purpose, it needs no lease, and keeps them until it returns or is removed. If it is stalled, it
+// keeps them for as long as the leader renews its fence.
 type Parked struct {
 	Member
 	Identities []string `json:"identities"`
+	Stalled    []uint32 `json:"stalled,omitempty"` // instead of Identities: see [Digest]
 }
 
 // Record is what members and the witness keep on disk. A record is never changed in place.
@@ -82,6 +85,25 @@ func (r Record) Fenced(id string) bool {
 
 func (r Record) isParked(id string) bool {
 	return slices.ContainsFunc(r.Parked, func(p Parked) bool { return p.ID == id })
+}
+
+// Stalled returns the members whose fences the leader renews.
+func (r Record) Stalled() (members []Member) {
+	for _, p := range r.Parked {
+		if len(p.Stalled) > 0 {
+			members = append(members, p.Member)
+		}
+	}
+	return members
+}
+
+func (r Record) heldByStalled(id string) []uint32 {
+	for _, p := range r.Parked {
+		if p.ID == id && len(p.Stalled) > 0 {
+			return p.Stalled
+		}
+	}
+	return nil
 }
 
 // isAlone reports whether a member is the whole component. No other can form without it.

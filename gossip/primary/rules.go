@@ -76,18 +76,26 @@ func (r Record) Staying(reports []Report) []Member {
 	return membersOf(staying)
 }
 
-// Attempt returns the record that proposes a component. expired reports whether the lease of an
-// absent member has certainly ended and its pods have stopped.
-func (r Record) Attempt(term Term, c Component, reports []Report, registered []Member, expired func(Member) bool) Record {
+// Attempt returns the record that proposes a component. It calls fateOf for each lost member that may
+// still have a lease.
+func (r Record) Attempt(term Term, c Component, reports []Report, registered []Member, fateOf func(Member) Fate) Record {
 	present := membersOf(reports)
 	next := Record{
 		Term:       term,
 		Components: append(slices.DeleteFunc(slices.Clone(r.Components), c.equal), c),
-		Absent:     slices.DeleteFunc(without(slices.Concat(r.Absent, r.Newest().Members), present), expired),
 		Parked: slices.DeleteFunc(slices.Clone(r.Parked), func(p Parked) bool {
-			return includes(present, p.ID) || !includes(registered, p.ID)
+			return includes(present, p.ID) || !includes(registered, p.ID) || len(p.Stalled) > 0
 		}),
 		Pinned: r.nextPins(reports, registered),
+	}
+	for _, m := range without(slices.Concat(r.Absent, r.Stalled(), r.Newest().Members), present) {
+		switch fate := fateOf(m); {
+		case fate.Stopped:
+		case len(fate.Holds) > 0:
+			next.Parked = append(next.Parked, Parked{Member: m, Stalled: fate.Holds})
+		default:
+			next.Absent = append(next.Absent, m)
+		}
 	}
 	for _, m := range reports {
 		if m.Parks() {
@@ -109,9 +117,11 @@ func (r Record) Grants(reports []Report) map[string][]string {
 			taken[identity] = true
 		}
 	}
+	var stalled []uint32
 	for _, p := range r.Parked {
 		if !includes(present, p.ID) {
 			take(p.Identities)
+			stalled = append(stalled, p.Stalled...)
 		}
 	}
 	for _, m := range reports {
@@ -124,7 +134,7 @@ func (r Record) Grants(reports []Report) map[string][]string {
 	grants := map[string][]string{}
 	for _, m := range reports {
 		for _, identity := range m.Wanted {
-			free := !taken[identity] && len(pinsAgainst(pinned, identity, m.GivenUp)) == 0
+			free := !taken[identity] && !slices.Contains(stalled, Digest(identity)) && len(pinsAgainst(pinned, identity, m.GivenUp)) == 0
 			if free && !m.Leaving && includes(r.Newest().Members, m.ID) {
 				grants[m.ID], taken[identity] = append(grants[m.ID], identity), true
 			}

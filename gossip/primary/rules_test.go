@@ -92,7 +92,7 @@ func TestAttempt(t *testing.T) {
 	} {
 		before, reports := fmt.Sprint(test.base), parseReports(test.reports)
 		got := test.base.Attempt(Term{}, Component{Members: test.base.Staying(reports)}, reports, members("abcd"),
-			func(m Member) bool { return strings.Contains(test.expired, m.ID) })
+			func(m Member) Fate { return Fate{Stopped: strings.Contains(test.expired, m.ID)} })
 		if fmt.Sprint(got) != fmt.Sprint(test.want) {
 			t.Errorf("%s: got %v, want %v", test.name, got, test.want)
 		}

@@ -18,9 +18,10 @@ type Status struct {
 	TieBreaker TieBreaker `json:"tieBreaker,omitempty"`
 
 	// On the primary side, the other members are listed by the pods that they may be running.
-	Absent []string `json:"absent,omitempty"` // any, until their leases end
-	Parked []string `json:"parked,omitempty"` // those that ran when their daemons were stopped
-	Fenced []string `json:"fenced,omitempty"` // only pinned ones
+	Absent  []string `json:"absent,omitempty"`  // any, until their leases end
+	Parked  []string `json:"parked,omitempty"`  // those that ran when their daemons were stopped
+	Stalled []string `json:"stalled,omitempty"` // those that ran when their daemons stopped answering
+	Fenced  []string `json:"fenced,omitempty"`  // only pinned ones
 
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -44,6 +45,8 @@ func (a *Agent) Status() Status {
 	s.Absent = names(record.Absent)
 	for _, m := range without(a.registered, record.Newest().Members) {
 		switch {
+		case includes(record.Stalled(), m.ID):
+			s.Stalled = append(s.Stalled, m.Name)
 		case record.isParked(m.ID):
 			s.Parked = append(s.Parked, m.Name)
 		case record.Formed && record.Fenced(m.ID):

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/mootkube/moot/gossip/ping"
 )
 
 // Name is the argv[0] that makes the binary run as the fence.
@@ -47,7 +49,7 @@ func Main(dir string) int {
 		}
 		ctx, cancel := context.WithCancel(context.Background())
 		var serving sync.WaitGroup
-		serving.Go(func() { servePings(ctx, dir, nil) })
+		serving.Go(func() { servePings(ctx, dir, func(r ping.Request) []byte { return renew(dir, r.Payload, Now()) }) })
 		f.run(dir)
 		cancel()
 		serving.Wait()

@@ -61,14 +61,20 @@ type State struct {
 	Pods     []Pod         `json:"pods"`
 	// FreezeFor is how long pods stay frozen after the lease, before they are killed.
 	FreezeFor time.Duration `json:"freezeForNs,omitempty"`
+	// Lease is the length of a lease that comes directly from the leader, and Renewed is the end of
+	// the last one. See [Renewal].
+	Lease   time.Duration `json:"leaseNs,omitempty"`
+	Renewed time.Duration `json:"-"`
 }
 
 // Expired reports whether the node's lease has ended.
-func (s State) Expired(now time.Duration) bool { return s.Armed && now >= s.Deadline }
+func (s State) Expired(now time.Duration) bool {
+	return s.Armed && (s.Deadline == 0 || now >= max(s.Deadline, s.Renewed))
+}
 
 // Revokes reports whether the pods are to be killed rather than frozen.
 func (s State) Revokes(now time.Duration) bool {
-	return s.Expired(now) && (s.Deadline == 0 || s.Expired(now-s.FreezeFor))
+	return s.Expired(now - s.FreezeFor)
 }
 
 // Now returns the time since boot. It cannot be set, and includes the time in suspend.
@@ -108,6 +114,7 @@ func read(dir string) (s State, err error) {
 	if err := json.Unmarshal(data, &s); err != nil {
 		return State{}, fmt.Errorf("read %s: %w: %w", path, errDamaged, err)
 	}
+	s.LoadRenewed(dir)
 	return s, nil
 }
 

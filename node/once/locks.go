@@ -50,7 +50,7 @@ func OpenLocks(cfg LocksConfig) (*Locks, error) {
 	if err != nil {
 		return nil, err
 	}
-	state.Reset, state.FreezeFor = cfg.Reset, cfg.Reset.FreezeFor()
+	state.Lease, state.Reset, state.FreezeFor = cfg.Lease, cfg.Reset, cfg.Reset.FreezeFor()
 	l := &Locks{cfg: cfg, findCgroup: fence.FindCgroup, now: fence.Now, state: state, wanted: map[string]request{}, pinned: pins, wantedPins: pins}
 	return l, l.update(l.sparePinnedLocked)
 }
@@ -91,6 +91,9 @@ func (l *Locks) current() fence.State {
 func (l *Locks) currentLocked() fence.State {
 	s := l.state
 	s.Pods = slices.Clone(s.Pods)
+	if s.Expired(l.now()) {
+		s.LoadRenewed(l.cfg.FenceDir)
+	}
 	if s.Revokes(l.now()) {
 		for i := range s.Pods {
 			s.Pods[i].Revoked = true

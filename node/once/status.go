@@ -82,6 +82,8 @@ func whyWaiting(s primary.Status, lock fence.Pod, pinnedOn []string) string {
 		return "the run lease of " + strings.Join(s.Absent, ", ") + " has not ended yet"
 	case len(pinnedOn) > 0:
 		return "an earlier pod of this name is pinned to " + strings.Join(pinnedOn, ", ") + "; bring that node back, delete that pod's claim, or use moot remove if the machine is off for good"
+	case len(s.Stalled) > 0:
+		return earlier + ", perhaps on " + strings.Join(s.Stalled, ", ") + ", whose daemon does not answer"
 	case len(s.Parked) > 0:
 		return earlier + ", perhaps on " + strings.Join(s.Parked, ", ") + "; start the daemon there, or use moot remove if the machine is off for good"
 	}

@@ -163,7 +163,7 @@ func trials() []trial {
 		{"stranger", "port scan, garbage, replayed packets, no token: nothing leaks, nothing crashes", strangerTrial, nil},
 		{"consistency", "clients on all nodes see the consistency of a single etcd, while leaders fail", consistencyTrial, nil},
 		{"together", "concurrent clients on different nodes see the consistency of a single etcd", togetherTrial, nil},
-		{"once", "StatefulSets and Jobs move in a partition and after a killed daemon, and never run twice", onceTrial, []int{3}},
+		{"once", "StatefulSets and Jobs move in a partition, outlast a killed daemon, and never run twice", onceTrial, []int{3}},
 		{"once-etcd", "an etcd StatefulSet loses nodes, and its pods run elsewhere within 20 s; local volumes", onceEtcdTrial, []int{3}},
 		{"once-two", "two nodes with a witness, and with each other tie-breaker", onceTwoTrial, []int{2}},
 		{"once-more", "partition policies, restarts that disturb no pod, a reset by the fence, five nodes shrink to one", onceMoreTrial, []int{5}},

@@ -21,7 +21,7 @@ func (b *Bed) Once(ctx context.Context) error {
 		oncePart{"a volume follows a deleted pod", (*onceBed).volumeFollows},
 		oncePart{"a partition moves pods to the primary side", (*onceBed).partition},
 		oncePart{"a frozen pod continues after all nodes were alone", (*onceBed).allAlone},
-		oncePart{"a killed daemon loses its pods", (*onceBed).killedDaemon},
+		oncePart{"a killed daemon keeps its pods", (*onceBed).killedDaemon},
 		oncePart{"a planned stop keeps pods", (*onceBed).plannedStop})
 	if err != nil {
 		return err
@@ -92,18 +92,21 @@ func (o *onceBed) allAlone(ctx context.Context) error {
 		o.heal, o.waitHealthy, o.event(node, "db-0", "Thawed", ""))
 }
 
+// killedDaemon kills the leader, so the next one has to renew its fence.
 func (o *onceBed) killedDaemon(ctx context.Context) error {
-	_, node, err := o.roles(ctx)
+	leader, other, err := o.roles(ctx)
 	if err != nil {
 		return err
 	}
-	return inTurn(ctx,
-		o.launch(
-			workload{name: "db", prefers: node, class: csiClass},
-			workload{name: "bare", prefers: node},
-			workload{kind: kindDeployment, name: everywhere, prefers: node}),
-		o.kill(node), o.moved(o.Others(node), "db-0", "bare-0"), o.runOn([]string{node}, everywhere),
-		o.start(node), o.waitHealthy, o.runOn(o.Others(node), "db-0", "bare-0"), o.keptVolume("db-0"))
+	if err := o.launch(workload{name: "db", prefers: leader, class: csiClass}, workload{kind: kindJob, name: "job", prefers: leader})(ctx); err != nil {
+		return err
+	}
+	ids := []string{"db-0", "job"}
+	return o.undisturbed(ctx, ids,
+		o.kill(leader),
+		o.reports(leader+" as stalled", func(s testbed.RunOnce) bool { return slices.Contains(s.Stalled, leader) }, other),
+		o.launchVia(other, workload{name: "meanwhile", prefers: other}), o.lasts(pastReplacement), o.runOn([]string{leader}, ids...),
+		o.start(leader), o.waitHealthy)
 }
 
 // plannedStop stops the leader, which is the default tie-breaker.

@@ -89,10 +89,12 @@ func (o *onceBed) call(via, what string, try func(context.Context, kubernetes.In
 }
 
 // launch creates workloads and waits until their pods run, on the nodes they prefer.
-func (o *onceBed) launch(all ...workload) step {
+func (o *onceBed) launch(all ...workload) step { return o.launchVia(o.Nodes[0], all...) }
+
+func (o *onceBed) launchVia(via string, all ...workload) step {
 	var create, wait []step
 	for _, w := range all {
-		create = append(create, o.call(o.Nodes[0], "create "+w.name, func(ctx context.Context, c kubernetes.Interface) error {
+		create = append(create, o.call(via, "create "+w.name, func(ctx context.Context, c kubernetes.Interface) error {
 			return w.create(ctx, c, o.name, filepath.Base(o.log.file))
 		}))
 		nodes := o.Nodes

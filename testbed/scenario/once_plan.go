@@ -70,6 +70,15 @@ func (p roundPlan) victims() (all []string) {
 	return all
 }
 
+func (p roundPlan) killed() (all []string) {
+	for _, f := range p.faults {
+		if f.kind == faultKill {
+			all = append(all, f.nodes...)
+		}
+	}
+	return all
+}
+
 func (p roundPlan) pauses() bool {
 	return slices.ContainsFunc(p.faults, func(f plannedFault) bool { return f.kind == faultPause })
 }

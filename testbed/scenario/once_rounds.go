@@ -145,7 +145,8 @@ func (o *onceBed) endure(ctx context.Context, plan roundPlan, ids []string) erro
 		o.note("primary by their status: %v", side)
 	}
 	if len(side) > 0 {
-		if err := bounded(ctx, faultBound, o.runOn(side, ids...)); err != nil {
+		// The leader renews the fence of a killed daemon, so its pods may stay.
+		if err := bounded(ctx, faultBound, o.runOn(slices.Concat(side, plan.killed()), ids...)); err != nil {
 			return err
 		}
 	}

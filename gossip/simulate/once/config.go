@@ -37,8 +37,9 @@ const (
 	WitnessFailure       // it stops, or loses its disk
 	PodExit              // the identity becomes free
 	Pinning              // a pod gets the annotation that pins it, or loses it
+	Stall                // the daemon stands still, and the leader may renew its fence
 
-	AllFaults = Pinning<<1 - 1
+	AllFaults = Stall<<1 - 1
 )
 
 // Rule is a part of the protocol.
@@ -72,6 +73,11 @@ const (
 	PinHeld        Rule = "only a pod that has its identity is pinned"
 	DisarmDecider  Rule = "the decider of two members disarms its fence"
 	FreezeFirst    Rule = "the fence freezes a pod instead of killing it"
+	ConfirmDirect  Rule = "only the leader of a confirmed component renews a fence"
+	RenewUnfenced  Rule = "the leader renews no fence that its record counts as fenced"
+	AwaitDirect    Rule = "a member is fenced only after its direct lease"
+	ListStalled    Rule = "the record lists what a stalled member holds"
+	ListLate       Rule = "that list is taken after the lease of its daemon"
 )
 
 // Property is something that must hold.

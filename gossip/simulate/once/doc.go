@@ -11,6 +11,9 @@
 // from its answers so far has ended. A leader counts an absent node as expired if that has
 // happened since each present member last answered in a term that involved the node.
 //
+// A lease that the leader gives directly to a fence ends in a step of its own, and every leader waits
+// for that. Reading the fence's clock, confirming and renewing are one step.
+//
 // A node that is paused during its timeout is overdue. Its pod is the documented exception,
 // until its fence acts or it takes a lease that all members have confirmed since.
 //

@@ -23,6 +23,7 @@ func (m *model) faults(s *state, step emit) {
 		isUp := n.status == up
 		fault(Reboot, n.status != off, "power off", self, func(s *state) { s.nodes[i].powerOff() })
 		fault(Kill, isUp, "kill the daemon", self, func(s *state) { s.nodes[i].stopDaemon() })
+		fault(Stall, isUp, "stall the daemon", self, func(s *state) { s.nodes[i].status = stalled })
 		fault(Pause, isUp, "pause", self, func(s *state) { s.nodes[i].status = paused })
 		fault(Freeze, isUp, "freeze", self, func(s *state) { s.nodes[i].status = frozen })
 		fault(PlannedStop, isUp && !n.leaving, "ask to leave", self, func(s *state) { s.nodes[i].leaving = true })

@@ -12,9 +12,16 @@ func (m *model) protocol(s *state, step emit) {
 		if m.mayTimeOut(s, i) {
 			step("timeout", only(i), func(s *state) { m.timeOut(s, i) })
 		}
+		if n.direct {
+			step("the direct lease ends", only(i), func(s *state) {
+				s.nodes[i].direct = false
+				m.fence(s, i)
+			})
+		}
 		if n.status != up {
 			continue
 		}
+		m.renewFences(s, i, step)
 		if m.termIsDue(s, i) {
 			m.startTerm(s, i, step)
 		}
@@ -51,7 +58,8 @@ func (m *model) termIsDue(s *state, i int) bool {
 		return false
 	}
 	return present != n.stream.members ||
-		m.absent(n.record)&(s.expired(present)|present) != 0 ||
+		(m.absent(n.record)|m.stalled(n.record))&(m.expired(s, present)|present) != 0 ||
+		m.absent(n.record)&m.listed(s, present) != 0 ||
 		n.lead.parked&^s.where((*node).parks) != 0 ||
 		present&s.where(func(n *node) bool { return n.leaving != n.stream.leaving || m.reportsPin(n) != n.stream.pins }) != 0
 }
@@ -60,7 +68,8 @@ func (m *model) reportsPin(n *node) bool {
 	return n.pinned && m.follows(ReportPins) || n.wantsPin && (n.runs || n.pinned || !m.follows(PinHeld))
 }
 
-func (s *state) expired(present set) set {
+// timedOut returns the nodes whose daemons' leases have ended.
+func (s *state) timedOut(present set) set {
 	return s.where(func(n *node) bool { return n.status == removed || present&^n.expiredFor == 0 })
 }
 
@@ -94,7 +103,8 @@ func (m *model) startTerm(s *state, leader int, step emit) {
 		disarmed: present & s.where(func(n *node) bool { return n.disarmed }),
 		leaving:  present & s.where(func(n *node) bool { return n.leaving }),
 	}
-	content := m.attempt(proposal{a, base.content, s.disks, s.registered(), s.expired(present), leader})
+	listed := m.listed(s, present) &^ present
+	content := m.attempt(proposal{a, base.content, s.disks, s.registered(), m.expired(s, present), listed, listed & s.where((*node).holds), leader})
 	lead := leadership{phase: askingWitness, seen: s.witness.term, parked: present & s.where((*node).parks)}
 	known, highest := base.term, s.witness.term
 	for i := range s.nodes {
@@ -109,6 +119,7 @@ func (m *model) startTerm(s *state, leader int, step emit) {
 				n.promised, n.lead = t, leadership{}
 				n.stream = stream{attempt: record{content: content, term: t}, members: present, leaving: n.leaving, pins: m.reportsPin(n)}
 				if v.fenced.has(i) && m.follows(RevokeFenced) {
+					n.direct = false
 					m.fence(s, i)
 					n.suspended = false
 				}
@@ -193,7 +204,7 @@ func (m *model) renew(s *state, i int) {
 		n.disarmed, n.runs = true, n.runs || n.stream.granted
 		n.thaw()
 	case n.stream.stale == 0 || !m.follows(IgnoreExpired):
-		n.disarmed, n.runs = false, n.runs || n.stream.granted
+		n.direct, n.disarmed, n.runs = false, false, n.runs || n.stream.granted
 		n.thaw()
 	}
 	if !n.stream.leaving {
@@ -257,7 +268,7 @@ func (m *model) timeOut(s *state, i int) {
 
 // fence ends a node's lease.
 func (m *model) fence(s *state, i int) {
-	if n := &s.nodes[i]; n.holds() && !n.disarmed {
+	if n := &s.nodes[i]; n.holds() && !n.disarmed && !n.direct {
 		n.runs, n.suspended = false, m.follows(FreezeFirst)
 		s.disturbed, s.hasty = m.Faults == PlannedStop, !n.suspended
 	}

@@ -87,6 +87,13 @@ func (m *model) absent(r record) (nodes set) {
 	return nodes
 }
 
+func (m *model) stalled(r record) (nodes set) {
+	for _, member := range m.contents[r.content].Stalled() {
+		nodes |= only(nodeOf(member))
+	}
+	return nodes
+}
+
 // answers are the reports of the members that are present.
 type answers struct{ present, holding, wanting, disarmed, leaving, pinning set }
 
@@ -145,10 +152,11 @@ func (m *model) decideVote(b ballot) verdict {
 
 type proposal struct {
 	answers
-	base                uint16
-	disks               disks
-	registered, expired set
-	leader              int
+	base                  uint16
+	disks                 disks
+	registered, expired   set
+	listed, listedHolding set // lost nodes whose fences have answered, and those of them with the identity
+	leader                int
 }
 
 func (m *model) decideAttempt(p proposal) uint16 {
@@ -175,9 +183,18 @@ func (m *model) decideAttempt(p proposal) uint16 {
 	if !m.follows(ParkDisarmed) {
 		p.disarmed = 0
 	}
-	next := base.Attempt(primary.Term{}, c, p.reports(p.disks), p.disks.members(p.registered), func(member primary.Member) bool {
+	next := base.Attempt(primary.Term{}, c, p.reports(p.disks), p.disks.members(p.registered), func(member primary.Member) primary.Fate {
 		i := nodeOf(member)
-		return p.expired.has(i) || member != p.disks.member(i) || !m.follows(AwaitAbsent) || m.Detail == VotesOnly
+		fate := primary.Fate{Stopped: p.expired.has(i) || member != p.disks.member(i) || !m.follows(AwaitAbsent) || m.Detail == VotesOnly}
+		switch known := slices.IndexFunc(base.Parked, func(p primary.Parked) bool { return p.Member == member && len(p.Stalled) > 0 }); {
+		case known >= 0:
+			fate.Holds = base.Parked[known].Stalled
+		case p.listedHolding.has(i) && m.follows(ListStalled):
+			fate.Holds = []uint32{primary.Digest("other"), primary.Digest("db")}
+		case p.listed.has(i):
+			fate.Holds = []uint32{primary.Digest("other")}
+		}
+		return fate
 	})
 	if !m.follows(KeepAttempts) {
 		next = next.Form()

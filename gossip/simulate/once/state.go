@@ -42,6 +42,7 @@ type status uint8
 const (
 	up status = iota
 	noDaemon
+	stalled
 	paused
 	frozen
 	off
@@ -89,6 +90,7 @@ type node struct {
 	leaving, left    bool
 	runs, disarmed   bool
 	suspended        bool // the fence has frozen its pod
+	direct           bool // its fence has a lease from the leader
 	wantsPin, pinned bool // the annotation, and whether the node relies on its pin
 
 	expiredFor set // these nodes have not answered since this one's timeout
@@ -108,6 +110,7 @@ func (n *node) stopDaemon() {
 func (n *node) powerOff() {
 	n.stopDaemon()
 	n.status, n.runs, n.suspended, n.disarmed, n.overdue = off, false, false, true, false
+	n.direct = false
 }
 
 // disks counts the disks that each machine has lost. IDs derive from it.
@@ -143,13 +146,16 @@ func (s *state) running() set { return s.where(func(n *node) bool { return n.run
 
 func (s *state) leaders() set { return s.where(func(n *node) bool { return n.lead.phase != idle }) }
 
+func (s *state) side(i int) set {
+	if s.partitioned.has(i) {
+		return s.partitioned
+	}
+	return ^s.partitioned
+}
+
 // reachable returns the daemons that answer on a node's side.
 func (s *state) reachable(i int) set {
-	side := s.partitioned
-	if !side.has(i) {
-		side = ^side
-	}
-	return side & s.where(func(n *node) bool { return n.status == up })
+	return s.side(i) & s.where(func(n *node) bool { return n.status == up })
 }
 
 // connected returns the nodes that have a stream in the term that a node has promised.
