@@ -145,7 +145,7 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 	// clock still considers its lease valid.
 	var fenced []*follower
 	for i, m := range reports {
-		if base.Fenced(m.ID) && !m.Disarmed && len(m.Held) > 0 {
+		if base.MustRevoke(m) {
 			fenced = append(fenced, r.followers[i])
 		}
 		if !r.upgraded {

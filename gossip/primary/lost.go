@@ -12,7 +12,7 @@ import (
 const (
 	// After outage without a component, which is longer than an election, the network itself may
 	// have been down. The remaining members then get regroupWithin to return.
-	outage        = 8 * time.Second
+	outage        = 10 * time.Second
 	regroupWithin = 15 * time.Second
 	// stallLimit is how long a leader renews the fence of a member whose daemon does not answer.
 	// With the last lease, that is as long as Kubernetes leaves pods on a silent node.
@@ -126,14 +126,21 @@ func (m *lostMember) renewFence(ctx context.Context, cfg *Config) {
 		if err != nil {
 			continue
 		}
-		if last = reply; len(reply.Holds) == 0 {
-			continue
-		}
-		m.mu.Lock()
-		if m.offer = (leaseOffer{reply, cfg.Clock()}); asked >= m.grantsEnd && len(m.holds) == 0 {
-			m.holds = reply.Holds
-		}
-		m.mu.Unlock()
+		last = reply
+		m.noteReply(reply, asked, cfg.Clock())
+	}
+}
+
+// noteReply takes a reply as an offer, unless the fence holds nothing or more than was listed.
+func (m *lostMember) noteReply(reply FenceReply, asked, now time.Duration) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if asked >= m.grantsEnd && len(m.holds) == 0 {
+		m.holds = reply.Holds
+	}
+	unlisted := func(digest uint32) bool { return len(m.holds) > 0 && !slices.Contains(m.holds, digest) }
+	if len(reply.Holds) > 0 && !slices.ContainsFunc(reply.Holds, unlisted) {
+		m.offer = leaseOffer{reply, now}
 	}
 }
 

@@ -58,6 +58,9 @@ func TestStalledMemberBlocksOnlyWhatItHolds(t *testing.T) {
 		if got := r.Grants(reports); len(got) != want || r.Fenced("c") {
 			t.Errorf("c holds %s: granted %v with %+v", held, got, r)
 		}
+		if revoked := r.MustRevoke(parseReports("c:holds")[0]); revoked == (held == testIdentity) {
+			t.Errorf("c was listed with %s: revoked is %t", held, revoked)
+		}
 	}
 }
 

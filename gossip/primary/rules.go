@@ -63,6 +63,15 @@ func (r Record) Vote(present, registered []Member) (witness string, err error) {
 	return witness, nil
 }
 
+// MustRevoke reports whether a returning member has pods that may have been replaced. That is so if
+// it was fenced, or if it was stalled and holds more than the record lists. Only a virtual machine
+// that was paused together with its clock can take an identity after it was listed.
+func (r Record) MustRevoke(m Report) bool {
+	listed := r.heldByStalled(m.ID)
+	unlisted := func(identity string) bool { return !slices.Contains(listed, Digest(identity)) }
+	return !m.Disarmed && (r.Fenced(m.ID) || len(listed) > 0) && slices.ContainsFunc(m.Held, unlisted)
+}
+
 // Staying returns the members of the next component. If all are leaving, those of the newest
 // component stay, since the others may be gone at any moment.
 func (r Record) Staying(reports []Report) []Member {

@@ -67,6 +67,7 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		Config{2, leader, Stall, 1, AwaitDirect, Full},
 		Config{2, leader, Stall, 1, ListStalled, Full},
 		Config{2, leader, Stall, 1, ListLate, Full},
+		Config{2, leader, Stall | Freeze, 2, RevokeUnlisted, Full},
 		Config{3, witness, Stall | Partition, 2, ConfirmDirect, WholeRounds},
 	)
 	expect(t, Undisturbed,

@@ -78,6 +78,7 @@ const (
 	AwaitDirect    Rule = "a member is fenced only after its direct lease"
 	ListStalled    Rule = "the record lists what a stalled member holds"
 	ListLate       Rule = "that list is taken after the lease of its daemon"
+	RevokeUnlisted Rule = "a stalled member that holds more than is listed loses its lease"
 )
 
 // Property is something that must hold.

@@ -122,14 +122,15 @@ type ballot struct {
 
 type verdict struct {
 	won, tie bool // in a tie, the witness has to agree
-	fenced   set
+	fenced   set  // they are revoked if they hold the identity
 }
 
 func (m *model) decideVote(b ballot) verdict {
 	base, registered := m.contents[b.base], b.disks.members(b.registered)
 	var v verdict
 	for i := range b.present.all() {
-		if base.Fenced(b.disks.member(i).ID) {
+		holder := primary.Report{Member: b.disks.member(i), Held: []string{"db"}}
+		if base.MustRevoke(holder) && (base.Fenced(holder.ID) || m.follows(RevokeUnlisted)) {
 			v.fenced |= only(i)
 		}
 	}
