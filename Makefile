@@ -25,7 +25,7 @@ FROM ?= 2219adc 6d2a731
 SUITES ?= bookworm trixie
 ARCH ?= amd64 arm64
 
-ACCEPT := $(addprefix accept-,up watch keep roam outage majority rebalance asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime images drop names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
+ACCEPT := $(addprefix accept-,up watch keep roam outage majority rebalance asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime images drop stall names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
 
 .PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare harm conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
@@ -225,6 +225,9 @@ accept-images: bin/accept ## nodes get images from each other: imported, private
 
 accept-drop: bin/accept ## count the connections that fail during restarts, kills and crashes (root)
 	bin/accept drop
+
+accept-stall: bin/accept ## daemons are stopped and killed on running machines: no request fails (root)
+	bin/accept stall
 
 accept-names: bin/accept ## all kinds of DNS names from every node; answers omit dead and partitioned nodes (root)
 	bin/accept names

@@ -154,6 +154,7 @@ func trials() []trial {
 		{"runtime", "nodes switch to an external containerd, in two versions; pods work there, and survive restarts", runtimeTrial, []int{3}},
 		{"images", "nodes get images from each other: imported, private, and while the registry is down", imagesTrial, []int{3}},
 		{"drop", "clients that connect every 10 ms notice no restart, and a dead node for a second", dropTrial, []int{3}},
+		{"stall", "clients notice no silent daemon; a power loss after a stop is a death at once", stallTrial, []int{3}},
 		{"names", "names of every kind resolve on every node; dead nodes' pods leave the answers within seconds", namesTrial, []int{3}},
 		{"traces", "no eBPF program, map or link remains after a cluster is removed", ebpfLeaksTrial, []int{3}},
 		{"addresses", "nodes change their addresses, while running and while off, and form one cluster again", addressesTrial, []int{3}},
@@ -364,6 +365,10 @@ const dropBound = 10 * time.Second
 
 func dropTrial(ctx context.Context, b *scenario.Bed, set settings) error {
 	return b.Drop(ctx, dropBound, set.rate)
+}
+
+func stallTrial(ctx context.Context, b *scenario.Bed, set settings) error {
+	return b.Stall(ctx, dropBound, set.rate)
 }
 
 func namesTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Names(ctx) }

@@ -35,6 +35,11 @@ const (
 // node dies, errors for longer than promised are reported, and errors for longer than bound fail
 // the scenario. Clients without persistent connections open rate connections a second.
 func (b *Bed) Drop(ctx context.Context, bound time.Duration, rate int) error {
+	return b.underClients(ctx, bound, rate, (*drop).faults)
+}
+
+// underClients starts the clients and tries each of the faults.
+func (b *Bed) underClients(ctx context.Context, bound time.Duration, rate int, faults func(*drop) []fault) error {
 	ctx, cancel := context.WithCancel(ctx)
 	d, err := b.openDrop(ctx, rate)
 	if d != nil {
@@ -45,7 +50,7 @@ func (b *Bed) Drop(ctx context.Context, bound time.Duration, rate int) error {
 		return err
 	}
 	var failed []error
-	for _, f := range d.faults() {
+	for _, f := range faults(d) {
 		if err := d.tryFault(ctx, f, bound); err != nil {
 			failed = append(failed, fmt.Errorf("%s: %w", f.what, err))
 			if ctx.Err() != nil {
