@@ -93,6 +93,9 @@ func New(cfg Config, log *slog.Logger, progress func(Progress), notifier Notifie
 // Run runs the node. It returns nil once ctx has ended and all components have stopped, [ErrLeft]
 // if the node left its cluster, or the first failure. Call it only once per process.
 func (n *Node) Run(ctx context.Context) (err error) {
+	alive, stopFeeding := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopFeeding()
+	go n.notifier.feedWatchdog(alive, func() { n.board.read() }) // reading the status takes the main locks
 	unlock, err := n.prepare()
 	if err != nil {
 		return err

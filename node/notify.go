@@ -1,22 +1,29 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 )
 
 // Notifier reports the service's state to systemd (sd_notify(3)). The zero value does nothing.
-type Notifier struct{ socket string }
+type Notifier struct {
+	socket   string
+	watchdog time.Duration // the unit's WatchdogSec, or 0
+}
 
 // TakeNotifier removes systemd's notification variables from the environment and returns a Notifier
 // for them. Otherwise the embedded API server would report readiness, and clear the variables, long
 // before the node is ready.
 func TakeNotifier() (Notifier, error) {
 	n := Notifier{socket: os.Getenv("NOTIFY_SOCKET")}
+	usec, _ := strconv.ParseUint(os.Getenv("WATCHDOG_USEC"), 10, 50) // unset without a watchdog
+	n.watchdog = time.Duration(usec) * time.Microsecond              //nolint:gosec // parsed as 50 bits
 	for _, name := range []string{"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"} {
 		if err := os.Unsetenv(name); err != nil {
 			return n, fmt.Errorf("unset %s: %w", name, err)
@@ -39,6 +46,18 @@ func (n Notifier) Send(assignments ...string) error {
 		return fmt.Errorf("notify systemd: %w", err)
 	}
 	return nil
+}
+
+// feedWatchdog keeps systemd from restarting the daemon, until ctx ends or check blocks. It must run
+// during the start and the stop too: the watchdog stays armed when the daemon restarts in place.
+func (n Notifier) feedWatchdog(ctx context.Context, check func()) {
+	for n.watchdog > 0 {
+		check()
+		_ = n.Send("WATCHDOG=1") // several in a row may fail
+		if !sleep(ctx, n.watchdog/6) {
+			return
+		}
+	}
 }
 
 // SendEnd tells systemd that the daemon is stopping and that this may take up to within. err is the

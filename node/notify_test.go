@@ -1,12 +1,14 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -67,6 +69,33 @@ func TestSendEnd(t *testing.T) {
 		}
 		if !c.stops && (len(got) != 1 || !strings.HasPrefix(got[0], "STATUS=restarting in place: ")) {
 			t.Errorf("%s: sent %q, want only the status", c.name, got)
+		}
+	}
+}
+
+func TestWatchdogIsFedAfterEachCheck(t *testing.T) {
+	manager := listenAsSystemd(t)
+	t.Setenv("NOTIFY_SOCKET", manager.path)
+	t.Setenv("WATCHDOG_USEC", "6000")
+	notifier, err := TakeNotifier()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	checks := make(chan struct{})
+	var feeding sync.WaitGroup
+	defer feeding.Wait()
+	defer close(checks)
+	defer cancel()
+	feeding.Go(func() { notifier.feedWatchdog(ctx, func() { <-checks }) })
+	for range 3 {
+		checks <- struct{}{}
+		fed := manager.next()
+		if err := notifier.Send("STATUS=hangs"); err != nil {
+			t.Fatal(err)
+		}
+		if got := slices.Concat(fed, manager.next()); !slices.Equal(got, []string{"WATCHDOG=1", "STATUS=hangs"}) {
+			t.Errorf("sent %q", got)
 		}
 	}
 }
