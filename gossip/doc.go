@@ -16,9 +16,9 @@
 //
 // Missing heartbeats make a peer suspect within a second. This suspicion is local and is never
 // gossiped. A member is dead when serf reports it as failed and a direct call or a silent stream
-// confirms that (verify.go, view.go). The leader is a pure function of the members and their start
-// times (elect.go). Members compare uptimes to correct start times that came from a wrong clock
-// (starttime.go).
+// confirms that (verify.go, view.go). It is only stalled if its machine still answers pings
+// (machine.go). The leader is a pure function of the members and their start times (elect.go).
+// Members compare uptimes to correct start times that came from a wrong clock (starttime.go).
 //
 // # Goroutines
 //
