@@ -46,8 +46,8 @@ type onceJudgement struct {
 
 func isOnce(pod *corev1.Pod) bool { return partition.Of(pod) == partition.Once }
 
-// judgeOnce decides for one node. overdue is when the node was fenced, if it is alive but has
-// stayed fenced for longer than a return takes. Its disk may be full, for example.
+// judgeOnce decides for one node. overdue is when the node was fenced, if it is stalled, or is alive
+// but has stayed fenced for longer than a return takes. Its disk may be full, for example.
 func judgeOnce(name string, j judgement, side Side, overdue time.Time) onceJudgement {
 	once := onceJudgement{enforced: true, fenced: slices.Contains(side.Fenced, name)}
 	switch {
@@ -91,7 +91,7 @@ func (nc *nodeController) judgeOncePods(now time.Time, side Side, judged map[str
 		var overdue time.Time
 		if slices.Contains(side.Fenced, name) && slices.Contains([]Verdict{VerdictKeep, VerdictAbandon, VerdictStall}, j.verdict) {
 			since := nc.fenced.since(name, now)
-			if left := nc.cfg.StartupGrace - now.Sub(since); left > 0 {
+			if left := nc.cfg.StartupGrace - now.Sub(since); left > 0 && j.verdict != VerdictStall {
 				nc.work.requeueAfter(left)
 			} else {
 				overdue = since

@@ -46,7 +46,7 @@ func TestOncePodsWaitForTheFence(t *testing.T) {
 		{name: "perhaps not dead", j: judgement{verdict: VerdictExpect, lost: true, why: "starts"}, side: fenced, want: waiting, why: "starts"},
 		{name: "no kubelet", j: judgement{verdict: VerdictAbandon, lost: true}, side: Side{Primary: true}, want: waiting, why: "kubelet"},
 		{name: "stalled", j: stalled, side: Side{Primary: true}, want: waiting, why: "run lease"},
-		{name: "stalled and fenced for long", j: stalled, side: fenced, overdue: at(-10), want: due},
+		{name: "stalled and fenced", j: stalled, side: fenced, overdue: at(-10), want: due},
 		{name: "returning", j: judgement{verdict: VerdictKeep}, side: fenced},
 		{name: "alive and fenced for long", j: judgement{verdict: VerdictKeep}, side: fenced, overdue: at(-10), want: due},
 		{
