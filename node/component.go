@@ -120,7 +120,19 @@ func (s *stack) stopsWithin() time.Duration {
 
 // stop stops the components in reverse order and waits up to stopWithin for each.
 func (s *stack) stop() {
+	s.stopWhere(func(*runningComponent) bool { return true })
+}
+
+// stopOnly is stop for the named components. The others keep running.
+func (s *stack) stopOnly(names ...string) {
+	s.stopWhere(func(r *runningComponent) bool { return slices.Contains(names, r.name) })
+}
+
+func (s *stack) stopWhere(chosen func(*runningComponent) bool) {
 	for _, r := range slices.Backward(s.running) {
+		if !chosen(r) {
+			continue
+		}
 		r.cancel()
 		timer := time.NewTimer(r.stopWithin)
 		select {
@@ -130,7 +142,7 @@ func (s *stack) stop() {
 		}
 		timer.Stop()
 	}
-	s.running = nil
+	s.running = slices.DeleteFunc(s.running, chosen)
 }
 
 // untilReady adapts a run function that signals readiness by closing readyCh.

@@ -10,7 +10,7 @@
 // as abandoned.
 //
 // Limits: a node does not change a host that fails [Check], does not share a data directory with
-// another daemon, and leaves pods running when it stops.
+// another daemon, and leaves pods running when it stops, unless the machine shuts down.
 package node
 
 import (
@@ -136,13 +136,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	defer func() { n.forgetAPIServers(err) }()
 	defer s.stop()
 	defer func() { n.logNotifyError(n.notifier.SendEnd(err, s.stopsWithin())) }()
-	defer n.announceRestart(replica.agent)
-	defer n.handOver()
-	defer func() {
-		if err == nil || errors.Is(err, ErrStartAgain) {
-			n.park(ctx, replica.once)
-		}
-	}()
+	defer func() { n.depart(ctx, err, s, keys, replica) }()
 	defer n.control.open(nil)
 	if err := n.startAll(ctx, s, keys, replica, member); err != nil {
 		if ctx.Err() != nil {

@@ -92,7 +92,7 @@ func (n *Node) announceComponent(keys *pki.Bundle, agent *gossip.Agent) (compone
 	if err != nil {
 		return component{}, err
 	}
-	return component{name: "addresses of Services", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+	return component{name: announceName, stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		changed, cancel := agent.Subscribe()
 		defer cancel()
 		ready() // the other nodes announce them meanwhile

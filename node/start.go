@@ -21,6 +21,9 @@ const (
 	networkName = "pod network"
 	dnsName     = "DNS"
 	kubeletName = "kubelet"
+
+	announceName = "addresses of Services"
+	untaintName  = "shutdown taint"
 )
 
 // startAll creates all components and starts them in the order that ARCHITECTURE.md describes.
@@ -78,6 +81,10 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	if err != nil {
 		return err
 	}
+	untaintComponent, err := n.untaintComponent(keys)
+	if err != nil {
+		return err
+	}
 	admin, err := adminClient(keys)
 	if err != nil {
 		return err
@@ -123,5 +130,5 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	if err := s.start(ctx, leaderComponent, n.conflictComponent(keys, r), n.orphanComponent(r), proxyComponent, policyComponent, portsComponent, networkComponent, n.dnsComponent(keys, r.agent, pods), volumeComponent, roleComponent, kubeletComponent); err != nil {
 		return err
 	}
-	return s.start(ctx, announceComponent)
+	return s.start(ctx, announceComponent, untaintComponent)
 }

@@ -200,7 +200,7 @@ func stripBalancerNode(obj any) (any, error) {
 		return obj, nil
 	}
 	out := &corev1.Node{ObjectMeta: stripMeta(&node.ObjectMeta)}
-	out.Labels, out.Annotations = node.Labels, node.Annotations
+	out.Labels, out.Annotations, out.Spec.Taints = node.Labels, node.Annotations, node.Spec.Taints
 	out.Status.Addresses, out.Status.Conditions = node.Status.Addresses, []corev1.NodeCondition{nodeReady(node)}
 	return out, nil
 }

@@ -10,6 +10,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	utilnet "k8s.io/apimachinery/pkg/util/net"
 	cloudproviderapi "k8s.io/cloud-provider/api"
+
+	"github.com/mootkube/moot/sched/partition"
 )
 
 // Cluster is the input of [Assign].
@@ -146,7 +148,7 @@ func isNodePort(s *corev1.Service, p Port) bool {
 func (c Cluster) prefer(s *corev1.Service, nodes []*corev1.Node) []*corev1.Node {
 	var answer, have, ready []*corev1.Node
 	for _, n := range nodes {
-		if isReady(n) {
+		if isReady(n) && !slices.ContainsFunc(n.Spec.Taints, func(t corev1.Taint) bool { return t.Key == partition.TaintShuttingDown }) {
 			ready = append(ready, n)
 			if s.Spec.ExternalTrafficPolicy != corev1.ServiceExternalTrafficPolicyLocal || c.HasEndpoint(s, n.Name) {
 				answer = append(answer, n)
