@@ -26,9 +26,10 @@ type Config struct {
 	// Addresses has one address per family at which pods reach this node. Datagrams to a Service
 	// without backends are sent to a closed port there.
 	Addresses     []netip.Addr
-	NoTCX         bool // attach with clsact filters, as kernels before 6.6 require
-	XDP           bool // forward packets in the network driver where possible
-	NoSockDestroy bool // destroy sockets with sock_diag, as kernels before 6.5 require
+	Memory        uint64 // bytes that the node may use, for the sizes of new maps; 0: all of the machine
+	NoTCX         bool   // attach with clsact filters, as kernels before 6.6 require
+	XDP           bool   // forward packets in the network driver where possible
+	NoSockDestroy bool   // destroy sockets with sock_diag, as kernels before 6.5 require
 	Log           *slog.Logger
 }
 
@@ -186,7 +187,7 @@ func sockSpec(cfg Config) (*ebpf.CollectionSpec, error) {
 	if err := spec.Variables["node_addresses"].Set(own); err != nil {
 		return nil, fmt.Errorf("set addresses of the node: %w", err)
 	}
-	return spec, setSizes(spec, cfg.Pins)
+	return spec, setSizes(spec, cfg.Pins, cfg.Memory)
 }
 
 // load loads the programs into the kernel. A rejection by the verifier is an [*ebpf.VerifierError];

@@ -35,7 +35,7 @@ type packets struct {
 var packetOnlyMaps = [...]string{"moot_flows", "moot_fragments", "moot_devices"}
 
 // packetSpec returns the spec of the packet programs.
-func packetSpec(pins string) (*ebpf.CollectionSpec, error) {
+func packetSpec(pins string, memory uint64) (*ebpf.CollectionSpec, error) {
 	spec, err := loadPacket()
 	if err != nil {
 		return nil, fmt.Errorf("read packet programs: %w", err)
@@ -44,14 +44,14 @@ func packetSpec(pins string) (*ebpf.CollectionSpec, error) {
 		spec.Maps[name].Pinning = ebpf.PinByName
 	}
 	delete(spec.Programs, xdpProgram) // the others must load even if the kernel rejects this one
-	return spec, setSizes(spec, pins)
+	return spec, setSizes(spec, pins, memory)
 }
 
 // openPackets loads the programs with the shared maps, given by name, and with the packet maps.
 // Pinned packet maps with the same layout are adopted, so open connections survive.
 func openPackets(cfg Config, shared map[string]*ebpf.Map) (*packets, error) {
 	pins, log := cfg.Pins, cfg.Log
-	spec, err := packetSpec(pins)
+	spec, err := packetSpec(pins, cfg.Memory)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,7 @@ func openPackets(cfg Config, shared map[string]*ebpf.Map) (*packets, error) {
 				return nil, fmt.Errorf("remove map with the old layout: %w", err)
 			}
 		}
-		if spec, err = packetSpec(pins); err != nil { // the removed pins no longer determine the sizes
+		if spec, err = packetSpec(pins, cfg.Memory); err != nil { // the removed pins no longer determine the sizes
 			return nil, err
 		}
 		coll, err = load("packet programs", spec, opts)
@@ -131,7 +131,7 @@ func (p *packets) program(h hook) (*ebpf.Program, error) {
 		return p.coll.Programs[h.program], nil
 	}
 	if p.bare == nil {
-		spec, err := packetSpec(p.pins)
+		spec, err := packetSpec(p.pins, 0) // all maps are pinned by now
 		if err != nil {
 			return nil, err
 		}

@@ -88,17 +88,17 @@ func (g generation) entries() (ports []portKey, allowed []allowedKey, numbers []
 
 // OpenFilter loads the programs. A [Balancer] must be open with the same pin directory: the
 // programs use its map of node addresses, because policies never block the node's own traffic to
-// its pods.
-func OpenFilter(pins string) (*Filter, error) {
+// its pods. memory is as in [Config].
+func OpenFilter(pins string, memory uint64) (*Filter, error) {
 	addresses, err := ebpf.LoadPinnedMap(filepath.Join(pins, "moot_addresses"), nil)
 	if err != nil {
 		return nil, fmt.Errorf("find the addresses of the node: %w", err)
 	}
 	defer func() { _ = addresses.Close() }()
-	return openFilter(addresses, pins)
+	return openFilter(addresses, pins, memory)
 }
 
-func openFilter(addresses *ebpf.Map, pins string) (*Filter, error) {
+func openFilter(addresses *ebpf.Map, pins string, memory uint64) (*Filter, error) {
 	if err := probeClassifier(); err != nil {
 		return nil, err
 	}
@@ -106,7 +106,7 @@ func openFilter(addresses *ebpf.Map, pins string) (*Filter, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := setSizes(spec, pins); err != nil {
+	if err := setSizes(spec, pins, memory); err != nil {
 		return nil, err
 	}
 	coll, err := load("policy programs", spec, ebpf.CollectionOptions{MapReplacements: map[string]*ebpf.Map{"moot_addresses": addresses}})

@@ -26,7 +26,7 @@ func newPolicyLab(t *testing.T) *policyLab {
 	t.Cleanup(func() { l.close(p) })
 	g := &policyLab{lab: l}
 	err := l.do("a", func() (err error) {
-		if g.filter, err = openFilter(p.coll.Maps["moot_addresses"], l.pins); err != nil {
+		if g.filter, err = openFilter(p.coll.Maps["moot_addresses"], l.pins, 0); err != nil {
 			return err
 		}
 		link, err := netlink.LinkByName("pod")

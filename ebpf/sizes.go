@@ -1,6 +1,7 @@
 package ebpf
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -31,14 +32,16 @@ func sizeFactor(memory uint64) uint32 {
 	return factor
 }
 
-// setSizes sizes the maps of spec by this machine's memory. A pinned map keeps its size until the
-// next boot, because recreating it would lose its content.
-func setSizes(spec *ebpf.CollectionSpec, pins string) error {
+// setSizes sizes the maps of spec by this machine's memory, or by limit if that is lower and not
+// zero. A pinned map keeps its size until the next boot, because recreating it would lose its
+// content.
+func setSizes(spec *ebpf.CollectionSpec, pins string, limit uint64) error {
 	var info unix.Sysinfo_t
 	if err := unix.Sysinfo(&info); err != nil {
 		return fmt.Errorf("read the size of memory: %w", err)
 	}
-	factor := sizeFactor(uint64(info.Totalram) * uint64(info.Unit)) //nolint:unconvert // 32 bits on some machines
+	memory := uint64(info.Totalram) * uint64(info.Unit) //nolint:unconvert // 32 bits on some machines
+	factor := sizeFactor(min(memory, cmp.Or(limit, memory)))
 	for _, name := range sizedMaps {
 		m := spec.Maps[name]
 		if m == nil {

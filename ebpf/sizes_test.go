@@ -23,6 +23,21 @@ func TestSizeFactor(t *testing.T) {
 	}
 }
 
+// A node with a cgroup limit gets the maps of a machine of that size.
+func TestLimitSizesMaps(t *testing.T) {
+	spec, err := loadSock()
+	if err != nil {
+		t.Fatal(err)
+	}
+	perGiB := spec.Maps["moot_services"].MaxEntries
+	if err := setSizes(spec, t.TempDir(), 900<<20); err != nil {
+		t.Fatal(err)
+	}
+	if got := spec.Maps["moot_services"].MaxEntries; got != perGiB {
+		t.Errorf("%d entries, want %d", got, perGiB)
+	}
+}
+
 // sizedMaps must list every map that the C sources size per GiB.
 func TestSizedMapsAreThoseOfTheSources(t *testing.T) {
 	var named []string
@@ -74,7 +89,7 @@ func TestPinnedMapsKeepTheirSize(t *testing.T) {
 		t.Fatal(err)
 	}
 	fresh := t.TempDir()
-	if err := errors.Join(setSizes(spec, fresh), setSizes(packets, fresh), b.Resync(shop())); err != nil {
+	if err := errors.Join(setSizes(spec, fresh, 0), setSizes(packets, fresh, 0), b.Resync(shop())); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range sizedMaps {

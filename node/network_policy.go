@@ -33,6 +33,7 @@ func (n *Node) policyComponent(keys *pki.Bundle, serving <-chan proxy.Serving) (
 	}
 	agent, err := policy.New(policy.Config{
 		NodeName: n.cfg.NodeName, Kubeconfig: keys.Admin, Socket: n.cfg.policySocket(), Pins: proxy.DefaultConfig().Pins, Log: n.log,
+		Memory: MemoryBytes(),
 		Unsupported: func(ctx context.Context) string {
 			select {
 			case s := <-serving:

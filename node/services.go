@@ -34,7 +34,7 @@ func (n *Node) proxyComponent(keys *pki.Bundle, agent *gossip.Agent) (component,
 	cfg := proxy.DefaultConfig()
 	cfg.NodeName, cfg.NodeIPs, cfg.ClusterCIDRs = n.cfg.NodeName, n.cfg.nodeIPs(), n.cfg.ClusterCIDR.All()
 	cfg.Kubeconfig, cfg.Mode, cfg.Log = keys.Proxy, n.cfg.ServiceProxy, n.log
-	cfg.XDP = n.cfg.ServiceXDP
+	cfg.XDP, cfg.Memory = n.cfg.ServiceXDP, MemoryBytes()
 	cfg.Overlay = mootnet.Links()
 	var api []netip.AddrPort
 	for _, ip := range n.cfg.nodeIPs() {

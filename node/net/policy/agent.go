@@ -37,6 +37,7 @@ type Config struct {
 	Kubeconfig string // of a client that may read pods, and record Events
 	Socket     string // where the CNI plugin waits for a new pod's policies
 	Pins       string // of the eBPF programs that serve Services
+	Memory     uint64 // bytes that the node may use; sizes the eBPF maps
 	// Unsupported waits until the Service proxy has chosen its mode. It returns the reason why
 	// policies cannot be enforced in that mode, or "".
 	Unsupported func(context.Context) string
@@ -234,7 +235,7 @@ func (a *Agent) step(ctx context.Context, lister networkinglisters.NetworkPolicy
 
 // begin loads the programs and starts the informers that only clusters with policies need.
 func (a *Agent) begin(ctx context.Context) error {
-	filter, err := ebpf.OpenFilter(a.cfg.Pins)
+	filter, err := ebpf.OpenFilter(a.cfg.Pins, a.cfg.Memory)
 	if err != nil {
 		a.why = fmt.Sprintf("the kernel rejected their eBPF programs; restart the daemon to try again: %v", err)
 		if err := ebpf.RemoveFilters(); err != nil { // nothing would update their rules

@@ -63,7 +63,7 @@ func (p *Proxy) openBalancer(ctx context.Context, recorder events.EventRecorder)
 	if err := mountBPF(filepath.Dir(p.cfg.Pins)); err != nil {
 		return nil, fmt.Errorf("mode %s: %w", EBPF, err)
 	}
-	kernel, err := ebpf.Open(ebpf.Config{Cgroup: cgroup, Pins: p.cfg.Pins, NoTCX: p.cfg.NoTCX, XDP: p.cfg.XDP, Addresses: p.cfg.NodeIPs, Log: p.cfg.Log})
+	kernel, err := ebpf.Open(ebpf.Config{Cgroup: cgroup, Pins: p.cfg.Pins, Memory: p.cfg.Memory, NoTCX: p.cfg.NoTCX, XDP: p.cfg.XDP, Addresses: p.cfg.NodeIPs, Log: p.cfg.Log})
 	if err != nil {
 		return nil, fmt.Errorf("mode %s: %w", EBPF, err)
 	}

@@ -83,6 +83,7 @@ type Config struct {
 	Mode         Mode
 
 	Pins        string                         // directory on a bpffs for the pinned programs and maps
+	Memory      uint64                         // bytes that the node may use; sizes the maps
 	NoTCX       bool                           // as on kernels before 6.6
 	XDP         bool                           // forward external traffic in the network driver
 	Overlay     []string                       // interfaces of the pod network between nodes
