@@ -31,7 +31,7 @@ type Admit func(ctx context.Context, namespace, name, uid string) error
 // criProxy sits between the kubelet and the container runtime, and calls [Admit]. Upstream's
 // kubelet has no hook that covers container restarts.
 type criProxy struct {
-	admit   Admit
+	admits  []Admit
 	frozen  func() []string
 	runtime *grpc.ClientConn
 }
@@ -47,8 +47,8 @@ func (c *Config) criSocket() string {
 	return filepath.Join(c.ProxyDir, "cri.sock")
 }
 
-// startCRIProxy serves until stop is called.
-func startCRIProxy(c *Config) (stop func(), err error) {
+// startCRIProxy serves until stop is called. It asks first before c.Admit.
+func startCRIProxy(c *Config, first ...Admit) (stop func(), err error) {
 	socket := c.criSocket()
 	if err := errors.Join(os.MkdirAll(filepath.Dir(socket), 0o700), os.RemoveAll(socket)); err != nil {
 		return nil, fmt.Errorf("prepare the kubelet's runtime socket: %w", err)
@@ -65,7 +65,7 @@ func startCRIProxy(c *Config) (stop func(), err error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("listen for the kubelet: %w", err), runtime.Close())
 	}
-	p := criProxy{admit: c.Admit, frozen: c.Frozen, runtime: runtime}
+	p := criProxy{admits: append(first, c.Admit), frozen: c.Frozen, runtime: runtime}
 	server := grpc.NewServer(grpc.UnknownServiceHandler(p.forward), grpc.MaxRecvMsgSize(math.MaxInt32))
 	go func() { _ = server.Serve(listener) }() // the kubelet reports a runtime that is gone
 	return func() {
@@ -103,8 +103,10 @@ func (p criProxy) forward(_ any, caller grpc.ServerStream) error {
 	}
 	if sandbox().GetAnnotations()[kubetypes.ConfigSourceAnnotationKey] == kubetypes.ApiserverSource {
 		pod := sandbox().GetMetadata()
-		if err := p.admit(ctx, pod.GetNamespace(), pod.GetName(), pod.GetUid()); err != nil {
-			return status.Error(codes.FailedPrecondition, err.Error())
+		for _, admit := range p.admits {
+			if err := admit(ctx, pod.GetNamespace(), pod.GetName(), pod.GetUid()); err != nil {
+				return status.Error(codes.FailedPrecondition, err.Error())
+			}
 		}
 	}
 	headers, _ := metadata.FromIncomingContext(ctx)

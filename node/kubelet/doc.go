@@ -29,6 +29,9 @@
 //   - certificate/transport.go, expired client certificate: not reached, because
 //     the kubelet's own certificate rotation is off
 //
+// Run reserves memory for the daemon (reserve.go), and keeps substitutes from using up the memory
+// of other pods (substitutes.go).
+//
 // Run owns a readiness watch and upstream's goroutines. Upstream's server and status loops cannot
 // be stopped, so a process can call Run only once. Containers keep running when it returns.
 //

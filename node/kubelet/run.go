@@ -18,6 +18,9 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	utilfeature "k8s.io/apiserver/pkg/util/feature"
 	clientset "k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/kubernetes/scheme"
+	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/tools/record"
 	"k8s.io/klog/v2"
 	"k8s.io/kubernetes/cmd/kubelet/app"
 	"k8s.io/kubernetes/cmd/kubelet/app/options"
@@ -78,18 +81,23 @@ func (k *Kubelet) Run(ctx context.Context, ready func()) (err error) {
 	}()
 	// Without it, container metrics have no names of pods and containers.
 	*containerd.ArgContainerdEndpoint = k.cfg.RuntimeSocket
+	clients, err := newClients(k.server)
+	if err != nil {
+		return err
+	}
+	guard, stopEvents, err := k.protectMemory(ctx, clients)
+	if err != nil {
+		return err
+	}
+	defer stopEvents()
 	if k.cfg.Admit != nil {
-		stop, err := startCRIProxy(&k.cfg)
+		stop, err := startCRIProxy(&k.cfg, guard.admit)
 		if err != nil {
 			return err
 		}
 		defer stop()
 	}
-	clients, err := newClients(k.server)
-	if err != nil {
-		return err
-	}
-	defer clients.sever()
+	defer clients.sever() // before the runtime goes away
 	seen, err := ensureKmsg("/dev/kmsg")
 	if err != nil {
 		return err
@@ -127,10 +135,31 @@ func (k *Kubelet) Run(ctx context.Context, ready func()) (err error) {
 	group.Go(func() error { return k.watchReady(groupCtx, clients.kube, started, ready) })
 	group.Go(func() error { return k.settleLater(groupCtx) })
 	group.Go(func() error { return keepCSINode(groupCtx, k.cfg.NodeName, clients.kube) })
+	group.Go(func() error { guard.run(groupCtx); return nil })
 	if err := group.Wait(); err != nil && ctx.Err() == nil {
 		return err
 	}
 	return nil
+}
+
+// protectMemory reserves the daemon's memory, and returns the guard that protects the pods' memory
+// from substitutes.
+func (k *Kubelet) protectMemory(ctx context.Context, c *clients) (guard *substitutes, stopEvents func(), err error) {
+	m, err := newMemory(k.server)
+	if err != nil {
+		return nil, nil, err
+	}
+	if err := k.reserve(ctx, c.kube, m); err != nil && ctx.Err() == nil {
+		k.cfg.Log.Warn("no memory is reserved for the daemon until its next start", "err", err)
+	}
+	events := record.NewBroadcaster()
+	recorder := events.NewRecorder(scheme.Scheme, corev1.EventSource{Component: "moot", Host: k.cfg.NodeName})
+	if guard, err = newSubstitutes(k.cfg.NodeName, m, c.kube, recorder, k.cfg.Log); err != nil {
+		events.Shutdown()
+		return nil, nil, err
+	}
+	events.StartRecordingToSink(&typedcorev1.EventSinkImpl{Interface: c.events.Events("")})
+	return guard, events.Shutdown, nil
 }
 
 // settleLater marks the start as survived once the kubelet has been up for long
