@@ -25,7 +25,7 @@ FROM ?= 2219adc 6d2a731
 SUITES ?= bookworm trixie
 ARCH ?= amd64 arm64
 
-ACCEPT := $(addprefix accept-,up watch keep roam outage majority rebalance asleep cut join chaos failover blink offline putback services pool pool-nft cloud machines runtime images drop stall names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
+ACCEPT := $(addprefix accept-,up watch keep roam outage majority rebalance asleep cut join chaos failover blink reboot memory offline putback services pool pool-nft cloud machines runtime images drop stall names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
 
 .PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare harm conformance charts vm verify-kernels up down demo chaos scenarios \
 	accept $(ACCEPT) bin/accept
@@ -188,6 +188,12 @@ accept-failover: bin/accept ## time until a dead node's pods run elsewhere, and 
 
 accept-blink: bin/accept ## a one-second pause and daemon restarts move no pod (root)
 	bin/accept blink
+
+accept-reboot: bin/accept ## a clean shutdown fails no request, stops pods in order, and they come back (root)
+	bin/accept reboot
+
+accept-memory: bin/accept ## on a node with 1 GiB, a substitute yields to the daemon and to other pods (root)
+	bin/accept memory
 
 accept-offline: bin/accept ## one node boots without a network while the others are down: pods and kubectl work (root)
 	bin/accept offline

@@ -144,6 +144,8 @@ func trials() []trial {
 		{"chaos", "kills and crashes at random moments under write load lose no acknowledged write", chaosTrial, nil},
 		{"failover", "how long until a dead node's pods run elsewhere, and until the next leader acts", failoverTrial, nil},
 		{"blink", "no pod moves after a pause of a second or a daemon restart", blinkTrial, nil},
+		{"reboot", "a clean shutdown fails no request, stops pods in order, and they come back", rebootTrial, nil},
+		{"memory", "on a node with 1 GiB, a substitute yields to the daemon and to other pods", memoryTrial, []int{1}},
 		{"offline", "a node that boots with no network, all others down, runs its pods and serves", offlineTrial, nil},
 		{"putback", "a disk is rolled back to a snapshot, and its node writes alone: no write is lost", restoredDiskTrial, nil},
 		{"services", "Services of every kind answer from everywhere, evenly, by their policies", servicesTrial, []int{3}},
@@ -209,6 +211,9 @@ func (set settings) try(ctx context.Context, t trial) error {
 	}
 	if set.verbose {
 		o.Progress = os.Stderr
+	}
+	if t.name == "memory" {
+		o.Limits.Memory = scenario.SmallNode
 	}
 	if t.name == "upgrade" {
 		if set.from == "" {
@@ -330,6 +335,21 @@ func failoverTrial(ctx context.Context, b *scenario.Bed, set settings) error {
 func blinkTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
 	return b.Blink(ctx, time.Second, 20*time.Second, nil)
 }
+
+func rebootTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
+	leader, err := b.OneLeader(ctx, b.Nodes)
+	if err != nil {
+		return err
+	}
+	for _, cut := range []bool{false, true} {
+		if err := b.Reboot(ctx, leader, cut); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func memoryTrial(ctx context.Context, b *scenario.Bed, _ settings) error { return b.Memory(ctx) }
 
 func restoredDiskTrial(ctx context.Context, b *scenario.Bed, _ settings) error {
 	return b.RestoredDisk(ctx, b.Nodes[len(b.Nodes)-1], 30)

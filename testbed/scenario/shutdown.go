@@ -1,0 +1,193 @@
+package scenario
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/mootkube/moot/testbed"
+	"github.com/mootkube/moot/testbed/caller"
+)
+
+// Reboot shuts a node down cleanly and boots it again. No request to a Service with other replicas
+// may fail, preStop hooks must run in the right order, and the node's pods without a controller must
+// come back. With cut, the node is partitioned from the others first.
+func (b *Bed) Reboot(ctx context.Context, node string, cut bool) error {
+	via := b.Others(node)[0]
+	if err := b.nodesOpen(ctx, via); err != nil {
+		return err
+	}
+	s, err := b.space(ctx, "reboot", via)
+	if err != nil {
+		return err
+	}
+	if err := s.deploy(ctx, via, "web", int32(len(b.Nodes))); err != nil {
+		return err
+	}
+	bare := s.rebootPods(node)
+	if err := errors.Join(s.createPods(ctx, via, bare...), s.settle(ctx, via, "web", b.Nodes), s.waitRunning(ctx, via, 0, bare...)); err != nil {
+		return err
+	}
+	began := time.Now()
+	down := func() error {
+		if err := b.Shutdown(ctx, node); err != nil {
+			return err
+		}
+		b.Printf("%s was off after %s", node, seconds(time.Since(began)))
+		return s.settle(ctx, via, "web", b.Others(node))
+	}
+	if cut {
+		err = errors.Join(b.Cut(ctx, []string{node}, b.Others(node)), down(), b.Heal(ctx))
+	} else {
+		err = s.withoutFailures(ctx, via, down)
+	}
+	if err != nil {
+		return err
+	}
+	b.Printf("its replica ran elsewhere after %s at the latest", seconds(time.Since(began)))
+	if err := s.checkStopOrder(); err != nil {
+		return err
+	}
+	if err := b.Start(ctx, node); err != nil {
+		return err
+	}
+	if err := errors.Join(s.waitRunning(ctx, via, 1, bare...), b.nodesOpen(ctx, via), b.waitConverged(ctx)); err != nil {
+		return err
+	}
+	b.Printf("its pods without a controller run again")
+	return s.end(ctx, via)
+}
+
+// rebootPods returns pods that leave traces in the shared directory when they stop.
+func (s *space) rebootPods(node string) []*corev1.Pod {
+	trace := func(name string) string { return filepath.Join("/shared", s.name+"."+name) }
+	container := func(name string, preStop *corev1.LifecycleHandler, args ...string) corev1.Container {
+		c := corev1.Container{Name: name, Image: testbed.DemoImage, Args: args, VolumeMounts: []corev1.VolumeMount{{Name: "shared", MountPath: "/shared"}}}
+		if preStop != nil {
+			c.Lifecycle = &corev1.Lifecycle{PreStop: preStop}
+		}
+		return c
+	}
+	pod := func(name string, c corev1.Container) *corev1.Pod {
+		return &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: name}, Spec: corev1.PodSpec{
+			NodeName: node, Containers: []corev1.Container{c},
+			Volumes: []corev1.Volume{{Name: "shared", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: testbed.SharedDir}}}},
+		}}
+	}
+	touch := func(name string) *corev1.LifecycleHandler {
+		return &corev1.LifecycleHandler{Exec: &corev1.ExecAction{Command: []string{"/web", "touch", trace(name)}}}
+	}
+	// This one exits with 0 after SIGTERM, although its work is not done.
+	task := pod("task", container("task", touch("hook"), "sleep", "3600"))
+	task.Spec.RestartPolicy = corev1.RestartPolicyOnFailure
+	slow := pod("slow", container("main", &corev1.LifecycleHandler{Sleep: &corev1.SleepAction{Seconds: 3}}, "identity", trace("main")))
+	slow.Spec.InitContainers = []corev1.Container{container("sidecar", nil, "identity", trace("sidecar"))}
+	slow.Spec.InitContainers[0].RestartPolicy = new(corev1.ContainerRestartPolicyAlways)
+	critical := pod("critical", container("critical", touch("critical"), "sleep", "3600"))
+	critical.Spec.PriorityClassName = "system-node-critical"
+	return []*corev1.Pod{task, slow, critical}
+}
+
+// checkStopOrder checks the last writes of [space.rebootPods].
+func (s *space) checkStopOrder() error {
+	at := map[string]time.Time{}
+	for _, name := range []string{"hook", "main", "sidecar", "critical"} {
+		info, err := os.Stat(filepath.Join(s.Shared(), s.name+"."+name))
+		if err != nil {
+			return fmt.Errorf("a hook or a container left no trace: %w", err)
+		}
+		at[name] = info.ModTime()
+	}
+	// Heartbeats have gaps, so each of them is compared with the start of the hook of three seconds.
+	for _, name := range []string{"main", "sidecar", "critical"} {
+		if at[name].Sub(at["hook"]) < time.Second || at[name].After(at["critical"]) {
+			return fmt.Errorf("%s stopped out of turn: %v", name, at)
+		}
+	}
+	return nil
+}
+
+func (s *space) createPods(ctx context.Context, via string, pods ...*corev1.Pod) error {
+	c, err := s.Client(via)
+	if err != nil {
+		return err
+	}
+	for _, pod := range pods {
+		if _, err := c.CoreV1().Pods(s.name).Create(ctx, pod, metav1.CreateOptions{}); err != nil {
+			return fmt.Errorf("create pod %s: %w", pod.Name, err)
+		}
+	}
+	return nil
+}
+
+// waitRunning waits until pods are ready, and have been restarted that many times.
+func (s *space) waitRunning(ctx context.Context, via string, restarts int32, pods ...*corev1.Pod) error {
+	c, err := s.Client(via)
+	if err != nil {
+		return err
+	}
+	return s.eventually(ctx, fmt.Sprintf("pods to run after %d restarts", restarts), func(ctx context.Context) error {
+		for _, pod := range pods {
+			now, err := c.CoreV1().Pods(s.name).Get(ctx, pod.Name, metav1.GetOptions{})
+			if err != nil {
+				return err
+			}
+			if !ready(*now) || slices.ContainsFunc(now.Status.ContainerStatuses, func(c corev1.ContainerStatus) bool { return c.RestartCount != restarts }) {
+				return fmt.Errorf("%s: %+v", describe([]corev1.Pod{*now}), now.Status.ContainerStatuses)
+			}
+		}
+		return nil
+	})
+}
+
+// withoutFailures calls the Service web through a node port of via while during runs.
+func (s *space) withoutFailures(ctx context.Context, via string, during func() error) error {
+	port, err := s.Kubectl(ctx, via, "-n", s.name, "patch", "service", "web", "-p", `{"spec":{"type":"NodePort"}}`, "-o", "jsonpath={.spec.ports[0].nodePort}")
+	if err != nil {
+		return err
+	}
+	var mu sync.Mutex
+	var failures []error
+	answered, pods := 0, map[string]bool{}
+	clients, err := s.WebClients(func(began time.Time, answer caller.Answer, err error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			failures = append(failures, fmt.Errorf("%s: %w", began.Format(time.StampMilli), err))
+			return
+		}
+		answered, pods[answer.Pod] = answered+1, true
+	})
+	addr, addrErr := s.Addr(via)
+	if err := errors.Join(err, addrErr); err != nil {
+		return err
+	}
+	clients.Addresses = []string{addr.String() + ":" + port}
+	calling, stop := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { clients.Run(calling) })
+	err = s.eventually(ctx, "answers from all replicas", func(context.Context) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if len(pods) < len(s.Nodes) {
+			return fmt.Errorf("only from %v", pods)
+		}
+		answered, failures = 0, nil
+		return nil
+	})
+	if err == nil {
+		err = during()
+	}
+	stop()
+	running.Wait()
+	s.Printf("%d of %d requests failed", len(failures), answered+len(failures))
+	return errors.Join(append(failures[:min(len(failures), 10)], err)...)
+}
