@@ -145,7 +145,7 @@ func trials() []trial {
 		{"failover", "how long until a dead node's pods run elsewhere, and until the next leader acts", failoverTrial, nil},
 		{"blink", "no pod moves after a pause of a second or a daemon restart", blinkTrial, nil},
 		{"reboot", "a clean shutdown fails no request, stops pods in order, and they come back", rebootTrial, nil},
-		{"memory", "on a node with 1 GiB, a substitute yields to the daemon and to other pods", memoryTrial, []int{1}},
+		{"memory", "on a node with 1 GiB, a substitute yields to the daemon and to other pods", memoryTrial, []int{2}},
 		{"offline", "a node that boots with no network, all others down, runs its pods and serves", offlineTrial, nil},
 		{"putback", "a disk is rolled back to a snapshot, and its node writes alone: no write is lost", restoredDiskTrial, nil},
 		{"services", "Services of every kind answer from everywhere, evenly, by their policies", servicesTrial, []int{3}},

@@ -15,10 +15,16 @@ import (
 // SmallNode is the memory of the nodes that [Bed.Memory] needs, in bytes.
 const SmallNode = 1 << 30
 
-// Memory checks on a small node that the daemon's memory is reserved, and that a substitute which
-// takes all memory yields to the node's other pods.
+// Either pod fits on a small node, but not both.
+const residentMiB, largeMiB = 240, 280
+
+// Memory checks on two small nodes that the daemon's memory is reserved, and that a substitute without
+// requests yields to the node's other pods.
 func (b *Bed) Memory(ctx context.Context) error {
-	node := b.Nodes[0]
+	node, lost := b.Nodes[0], b.Nodes[1]
+	if err := b.nodesOpen(ctx, node); err != nil {
+		return err
+	}
 	s, err := b.space(ctx, "memory", node)
 	if err != nil {
 		return err
@@ -36,21 +42,26 @@ func (b *Bed) Memory(ctx context.Context) error {
 	if kept < 400 {
 		return errors.New("no memory is reserved for the daemon")
 	}
-	hog := func(name string, mib int, annotations map[string]string) *corev1.Pod {
-		return &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: name, Annotations: annotations}, Spec: corev1.PodSpec{
-			NodeName: node, Containers: []corev1.Container{{
-				Name: "hog", Image: testbed.DemoImage, Args: []string{"hog", "memory"}, Env: []corev1.EnvVar{{Name: "MEMORY", Value: strconv.Itoa(mib << 20)}},
-			}},
+	hog := func(mib int) []corev1.Container {
+		return []corev1.Container{{
+			Name: "hog", Image: testbed.DemoImage, Args: []string{"hog", "memory"}, Env: []corev1.EnvVar{{Name: "MEMORY", Value: strconv.Itoa(mib << 20)}},
 		}}
 	}
-	substitute := map[string]string{"moot.local/substitute-for": "lost"}
-	resident, small, large := hog("resident", 128, nil), hog("small", 8, substitute), hog("large", 2*SmallNode>>20, substitute)
-	if err := errors.Join(s.createPods(ctx, node, resident, small), s.waitRunning(ctx, node, 0, resident, small), s.createPods(ctx, node, large)); err != nil {
+	resident := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "resident"}, Spec: corev1.PodSpec{NodeName: node, Containers: hog(residentMiB)}}
+	large := deployment("large", map[string]string{"app": "large"}, 1)
+	large.Spec.Template.Spec = corev1.PodSpec{Affinity: preferNode(lost), Containers: hog(largeMiB)}
+	if _, err := c.AppsV1().Deployments(s.name).Create(ctx, large, metav1.CreateOptions{}); err != nil {
+		return err
+	}
+	if err := errors.Join(s.createPods(ctx, node, resident), s.waitRunning(ctx, node, 0, resident), s.settle(ctx, node, "large", []string{lost})); err != nil {
+		return err
+	}
+	if err := b.Crash(ctx, lost); err != nil {
 		return err
 	}
 	for _, reason := range []string{"YieldedMemory", "WaitsForMemory"} {
 		err := s.eventually(ctx, "the Event "+reason, func(ctx context.Context) error {
-			events, err := c.CoreV1().Events(s.name).List(ctx, metav1.ListOptions{FieldSelector: "involvedObject.name=large,reason=" + reason})
+			events, err := c.CoreV1().Events(s.name).List(ctx, metav1.ListOptions{FieldSelector: "reason=" + reason})
 			if err != nil || len(events.Items) == 0 {
 				return errors.Join(err, errors.New("there is none"))
 			}
@@ -61,8 +72,15 @@ func (b *Bed) Memory(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := s.waitRunning(ctx, node, 0, resident, small); err != nil {
-		return fmt.Errorf("the large substitute pushed out another pod: %w", err)
+	if err := s.waitRunning(ctx, node, 0, resident); err != nil {
+		return fmt.Errorf("the substitute pushed out another pod: %w", err)
 	}
-	return s.end(ctx, node)
+	if err := c.CoreV1().Pods(s.name).Delete(ctx, resident.Name, metav1.DeleteOptions{}); err != nil {
+		return err
+	}
+	if err := s.settle(ctx, node, "large", []string{node}); err != nil {
+		return err
+	}
+	b.Printf("the substitute started when there was room")
+	return errors.Join(b.Start(ctx, lost), b.waitConverged(ctx), s.end(ctx, node))
 }

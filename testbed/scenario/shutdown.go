@@ -17,8 +17,8 @@ import (
 	"github.com/mootkube/moot/testbed/caller"
 )
 
-// Reboot shuts a node down cleanly and boots it again. No request to a Service with other replicas
-// may fail, preStop hooks must run in the right order, and the node's pods without a controller must
+// Reboot shuts a node down cleanly and boots it again. No request may fail, not even to a single
+// replica, preStop hooks must run in the right order, and the node's pods without a controller must
 // come back. With cut, the node is partitioned from the others first.
 func (b *Bed) Reboot(ctx context.Context, node string, cut bool) error {
 	via := b.Others(node)[0]
@@ -36,23 +36,35 @@ func (b *Bed) Reboot(ctx context.Context, node string, cut bool) error {
 	if err := errors.Join(s.createPods(ctx, via, bare...), s.settle(ctx, via, "web", b.Nodes), s.waitRunning(ctx, via, 0, bare...)); err != nil {
 		return err
 	}
+	movable := []string{"web"}
+	if !cut { // otherwise the lease decides when a run-once pod moves
+		movable = append(movable, "solo", "once")
+		if err := s.deployAlone(ctx, via, node, movable[1:]...); err != nil {
+			return err
+		}
+	}
 	began := time.Now()
 	down := func() error {
 		if err := b.Shutdown(ctx, node); err != nil {
 			return err
 		}
 		b.Printf("%s was off after %s", node, seconds(time.Since(began)))
-		return s.settle(ctx, via, "web", b.Others(node))
+		for _, name := range movable {
+			if err := s.settle(ctx, via, name, b.Others(node)); err != nil {
+				return err
+			}
+			b.Printf("%s ran elsewhere after %s at the latest", name, seconds(time.Since(began)))
+		}
+		return nil
 	}
 	if cut {
 		err = errors.Join(b.Cut(ctx, []string{node}, b.Others(node)), down(), b.Heal(ctx))
 	} else {
-		err = s.withoutFailures(ctx, via, down)
+		err = s.withoutFailures(ctx, via, "web", len(b.Nodes), func() error { return s.withoutFailures(ctx, via, "solo", 1, down) })
 	}
 	if err != nil {
 		return err
 	}
-	b.Printf("its replica ran elsewhere after %s at the latest", seconds(time.Since(began)))
 	if err := s.checkStopOrder(); err != nil {
 		return err
 	}
@@ -64,6 +76,29 @@ func (b *Bed) Reboot(ctx context.Context, node string, cut bool) error {
 	}
 	b.Printf("its pods without a controller run again")
 	return s.end(ctx, via)
+}
+
+// deployAlone creates Deployments with one replica on node, and their Services. The one named "once"
+// has that partition policy.
+func (s *space) deployAlone(ctx context.Context, via, node string, names ...string) error {
+	c, err := s.Client(via)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		d := deployment(name, map[string]string{"app": name}, 1)
+		d.Spec.Template.Spec.Affinity, d.Spec.Template.Spec.TopologySpreadConstraints = preferNode(node), nil
+		if name == "once" {
+			d.Annotations = map[string]string{policyAnnotation: name}
+		}
+		if _, err := c.AppsV1().Deployments(s.name).Create(ctx, d, metav1.CreateOptions{}); err != nil {
+			return err
+		}
+		if err := errors.Join(s.deploy(ctx, via, name, 1), s.settle(ctx, via, name, []string{node})); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // rebootPods returns pods that leave traces in the shared directory when they stop.
@@ -148,9 +183,9 @@ func (s *space) waitRunning(ctx context.Context, via string, restarts int32, pod
 	})
 }
 
-// withoutFailures calls the Service web through a node port of via while during runs.
-func (s *space) withoutFailures(ctx context.Context, via string, during func() error) error {
-	port, err := s.Kubectl(ctx, via, "-n", s.name, "patch", "service", "web", "-p", `{"spec":{"type":"NodePort"}}`, "-o", "jsonpath={.spec.ports[0].nodePort}")
+// withoutFailures calls a Service through a node port of via while during runs.
+func (s *space) withoutFailures(ctx context.Context, via, name string, replicas int, during func() error) error {
+	port, err := s.Kubectl(ctx, via, "-n", s.name, "patch", "service", name, "-p", `{"spec":{"type":"NodePort"}}`, "-o", "jsonpath={.spec.ports[0].nodePort}")
 	if err != nil {
 		return err
 	}
@@ -177,7 +212,7 @@ func (s *space) withoutFailures(ctx context.Context, via string, during func() e
 	err = s.eventually(ctx, "answers from all replicas", func(context.Context) error {
 		mu.Lock()
 		defer mu.Unlock()
-		if len(pods) < len(s.Nodes) {
+		if len(pods) < replicas {
 			return fmt.Errorf("only from %v", pods)
 		}
 		answered, failures = 0, nil
@@ -188,6 +223,6 @@ func (s *space) withoutFailures(ctx context.Context, via string, during func() e
 	}
 	stop()
 	running.Wait()
-	s.Printf("%d of %d requests failed", len(failures), answered+len(failures))
+	s.Printf("%s: %d of %d requests failed", name, len(failures), answered+len(failures))
 	return errors.Join(append(failures[:min(len(failures), 10)], err)...)
 }
