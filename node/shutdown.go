@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/node/kubelet"
@@ -41,11 +42,20 @@ func (n *Node) depart(ctx context.Context, cause error, s *stack, keys *pki.Bund
 }
 
 // shutDown stops the pods because the machine powers off or reboots, and frees their locks. If a pod
-// may still run or write, it keeps the locks, and the others wait as they do after a power loss.
+// may still run or write, it keeps the locks, and the others wait for its lease to end.
 func (n *Node) shutDown(ctx context.Context, s *stack, keys *pki.Bundle, r *replica) {
 	n.log.Info("the machine is shutting down; stopping this node's pods")
 	n.logNotifyError(n.notifier.SendEnd(nil, shutdown.Within+parkWithin+s.stopsWithin()))
 	s.stopOnly(announceName, untaintName, kubeletName)
+	var killing sync.WaitGroup
+	defer killing.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	killing.Go(func() {
+		if err := r.once.locks.KillFrozen(ctx); err != nil {
+			n.log.Warn("could not kill the frozen pods", "err", err)
+		}
+	})
 	client, err := adminClient(keys)
 	if err == nil {
 		err = shutdown.Run(ctx, shutdown.Config{
@@ -53,9 +63,6 @@ func (n *Node) shutDown(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 			RuntimeSocket: cmp.Or(n.cfg.externalRuntime(), n.cfg.RuntimeSocket()), KubeletDir: kubelet.DefaultConfig().RootDir,
 			Alone: !slices.ContainsFunc(r.agent.Members(), func(m gossip.Member) bool { return m.Live() && !m.Self }),
 		})
-	}
-	if err == nil {
-		err = r.once.locks.ReleaseStopped()
 	}
 	if err != nil {
 		n.log.Warn("could not stop all pods and unmount their volumes", "err", err)

@@ -1,20 +1,25 @@
 package once
 
 import (
-	"fmt"
-	"slices"
-
-	"github.com/mootkube/moot/node/fence"
+	"context"
+	"errors"
+	"time"
 )
 
-// ReleaseStopped frees the identities of all pods without processes, for a machine that shuts down.
-// It fails if a pod still has processes. The kubelet must have stopped.
-func (l *Locks) ReleaseStopped() error {
-	err := l.update(func(s *fence.State) {
-		s.Pods = slices.DeleteFunc(s.Pods, func(p fence.Pod) bool { return !p.Cgroup.Populated() })
-	})
-	if left := l.current().Pods; err == nil && len(left) > 0 {
-		return fmt.Errorf("pod %s still has processes", left[0].Identity)
+// KillFrozen has the fence kill every pod that is frozen, until ctx ends. It is for a machine that
+// shuts down, where such a pod would only sit out its grace period. It returns the last failure.
+func (l *Locks) KillFrozen(ctx context.Context) error {
+	tick := time.NewTicker(syncEvery)
+	defer tick.Stop()
+	for {
+		var errs []error
+		for _, uid := range l.Frozen() {
+			errs = append(errs, l.revoke(uid))
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return errors.Join(errs...)
+		}
 	}
-	return err
 }
