@@ -117,7 +117,7 @@ sim: sim-model sim-once ## run the model checks, then simulate clusters of SIM n
 sim-model: ## model-check the term protocol with 2 to 4 nodes (15 minutes, 3.5 GB of memory)
 	MOOT_MODEL=1 $(GO) test -count=1 -timeout 3h -v -run 'Long$$' ./gossip/simulate/model
 
-sim-once: ## model-check the primary component protocol with 2 to 4 nodes (1 minute, 2 GB of memory)
+sim-once: ## model-check the primary component protocol with 2 to 4 nodes (4 minutes, 3 GB of memory)
 	MOOT_MODEL=1 $(GO) test -count=1 -timeout 1h -v -run 'Long$$' ./gossip/simulate/once
 
 sim-objects: ## measure the cost of OBJECTS objects of 1 KB (1000,10000 ...) in simulated clusters of SIM nodes

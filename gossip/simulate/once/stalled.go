@@ -1,5 +1,7 @@
 package once
 
+import "github.com/mootkube/moot/gossip/primary"
+
 // renewFences emits the leases that a leader gives to the fences of stalled daemons. Such a node is
 // assumed to run another pod as well, so its fence always wants a lease.
 func (m *model) renewFences(s *state, leader int, step emit) {
@@ -13,6 +15,10 @@ func (m *model) renewFences(s *state, leader int, step emit) {
 		lost = s.registered()
 	}
 	for i := range (lost & s.side(leader) & s.where(func(n *node) bool { return n.status == stalled && !n.disarmed })).all() {
+		holder := primary.Report{Member: s.disks.member(i), Held: []string{"db"}}
+		if m.stalled(n.record).has(i) && s.nodes[i].holds() && m.contents[n.record.content].MustRevoke(holder) {
+			continue // it holds more than is listed
+		}
 		step("renew the fence", only(i), func(s *state) {
 			s.nodes[i].direct = true
 			s.nodes[i].thaw()
