@@ -12,6 +12,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	utilnet "k8s.io/apimachinery/pkg/util/net"
 	cloudproviderapi "k8s.io/cloud-provider/api"
+
+	"github.com/mootkube/moot/sched/partition"
 )
 
 // service returns a Service with the given TCP ports. A greater age means a later creation time.
@@ -76,6 +78,11 @@ func dead(n *corev1.Node) *corev1.Node {
 	return n
 }
 
+func shuttingDown(n *corev1.Node) *corev1.Node {
+	n.Spec.Taints = []corev1.Taint{{Key: partition.TaintShuttingDown}}
+	return n
+}
+
 // clouded replaces a node's addresses with an external address, which is also the daemon's address.
 func clouded(n *corev1.Node) *corev1.Node {
 	n.Annotations[cloudproviderapi.AnnotationAlphaProvidedIPAddr] = "203.0.113.1"
@@ -106,6 +113,9 @@ func TestAssign(t *testing.T) {
 		"all nodes":                        {[]*corev1.Service{service("a", 1, 80)}, three, "", "a 192.0.2.1 192.0.2.2 192.0.2.10"},
 		"a cloud knows external addresses": {[]*corev1.Service{service("a", 1, 80)}, []*corev1.Node{clouded(node("1", "tcp/80"))}, "", "a 203.0.113.1"},
 		"all ports":                        {[]*corev1.Service{service("a", 1, 443, 80)}, three, "", "a 192.0.2.10"},
+		"a node shuts down": {
+			[]*corev1.Service{service("a", 1, 80)}, []*corev1.Node{node("1", "tcp/80"), shuttingDown(node("2", "tcp/80"))}, "", "a 192.0.2.1",
+		},
 		"taken": {
 			[]*corev1.Service{service("young", 2, 80), service("old", 1, 80)},
 			three, "", "old 192.0.2.1 192.0.2.2 192.0.2.10\nyoung: Service ns/old has port tcp/80 of the nodes.",
