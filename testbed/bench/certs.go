@@ -147,5 +147,9 @@ func (k *keyring) kubeconfig(file, user string, groups ...string) error {
 	config.AuthInfos[user] = &clientcmdapi.AuthInfo{ClientCertificate: k.path(name + ".crt"), ClientKey: k.path(name + ".key")}
 	config.Contexts["bench"] = &clientcmdapi.Context{Cluster: "bench", AuthInfo: user}
 	config.CurrentContext = "bench"
+	// Include the files, so that the kubeconfig also works outside the node.
+	if err := clientcmdapi.FlattenConfig(config); err != nil {
+		return err
+	}
 	return clientcmd.WriteToFile(*config, file)
 }
