@@ -68,6 +68,8 @@ type Config struct {
 	// ReturnGrace is how long a pod whose node is back may take to become ready before its
 	// substitute takes its place.
 	ReturnGrace time.Duration
+	// ReturnSettle is how long ready substitutes keep serving after a member has returned.
+	ReturnSettle time.Duration
 	// StartupGrace is how long the leader waits for a member that it has not seen since it started.
 	// It is also how long a member that is back may take to become healthy.
 	StartupGrace time.Duration
@@ -112,6 +114,7 @@ func DefaultConfig() Config {
 		NodeGrace:     30 * time.Second,
 		EvictionDelay: 5 * time.Minute,
 		StallGrace:    50 * time.Second,
+		ReturnSettle:  10 * time.Second,
 		ReturnGrace:   30 * time.Second,
 		StartupGrace:  time.Minute,
 		MaxPause:      5 * time.Second,

@@ -52,7 +52,8 @@ func (t *term) runFiltered(ctx context.Context, client kubernetes.Interface) err
 		}
 		loops = append(loops, func() { evictor.Run(ctx) })
 	}
-	clientFor, err := t.replicaClients(taken, pods.Informer())
+	var running sync.WaitGroup
+	clientFor, err := t.replicaClients(taken, pods.Informer(), &running)
 	if err != nil {
 		return err
 	}
@@ -74,7 +75,6 @@ func (t *term) runFiltered(ctx context.Context, client kubernetes.Interface) err
 	}
 	factory.Start(ctx.Done())
 	defer factory.Shutdown()
-	var running sync.WaitGroup
 	defer running.Wait()
 	for _, loop := range loops {
 		running.Go(loop)

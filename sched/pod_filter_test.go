@@ -60,7 +60,8 @@ func TestMarkedPodIsNotDeletedForASubstitute(t *testing.T) {
 	pods := cache.NewIndexer(cache.MetaNamespaceKeyFunc, cache.Indexers{byOwner: func(obj any) ([]string, error) { return ownerOf(obj), nil }})
 	original := ownedPod("original", "ReplicaSet/web", 5)
 	original.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionFalse, Reason: reasonSilent, Message: messageSilent("n2", 7)}}
-	if err := errors.Join(pods.Add(original), pods.Add(annotated(ownedPod("substitute", "ReplicaSet/web", 5), partition.SubstituteFor))); err != nil {
+	substitute := annotated(ownedPod("substitute", "ReplicaSet/web", 5), partition.SubstituteFor)
+	if err := errors.Join(pods.Add(original), pods.Add(substitute)); err != nil {
 		t.Fatal(err)
 	}
 	for member, want := range map[NodeHealth]error{
@@ -69,7 +70,7 @@ func TestMarkedPodIsNotDeletedForASubstitute(t *testing.T) {
 		{Name: "n2", State: NodeDead, StartTime: 7}:  nil,
 	} {
 		rules := replicaRules{pods: pods, members: func() []NodeHealth { return []NodeHealth{member} }}
-		if err := rules.checkDelete("ns", "original"); !errors.Is(err, want) || rules.checkDelete("ns", "substitute") != nil {
+		if err := rules.checkDelete(original); !errors.Is(err, want) || rules.checkDelete(substitute) != nil {
 			t.Errorf("%s, run %d: %v, want %v", member.State, member.StartTime, err, want)
 		}
 	}

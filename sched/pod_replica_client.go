@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
@@ -19,11 +22,14 @@ import (
 	"github.com/mootkube/moot/sched/partition"
 )
 
+// deleteAttempts lasts about as long as upstream waits for a deletion before it asks again.
+const deleteAttempts = 9
+
 var errReturning = errors.New("its node is back, and the pod may be ready again in a moment")
 
 // replicaClients returns a function that creates the client of a controller for replicas. As
-// upstream, each acts as the service account of its name.
-func (t *term) replicaClients(taken takenOver, pods cache.SharedIndexInformer) (func(name string) (kubernetes.Interface, error), error) {
+// upstream, each acts as the service account of its name. Delayed deletions run in background.
+func (t *term) replicaClients(taken takenOver, pods cache.SharedIndexInformer, background *sync.WaitGroup) (func(name string) (kubernetes.Interface, error), error) {
 	if err := pods.AddIndexers(cache.Indexers{byOwner: func(obj any) ([]string, error) { return ownerOf(obj), nil }}); err != nil {
 		return nil, fmt.Errorf("index pods by owner: %w", err)
 	}
@@ -42,7 +48,7 @@ func (t *term) replicaClients(taken takenOver, pods cache.SharedIndexInformer) (
 		return nil, fmt.Errorf("create client of the controllers: %w", err)
 	}
 	builder := clientbuilder.NewDynamicClientBuilder(rest.AnonymousClientConfig(config), root.CoreV1(), metav1.NamespaceSystem)
-	rules := replicaRules{pods: pods.GetIndexer(), members: t.cfg.Nodes}
+	rules := replicaRules{pods: pods.GetIndexer(), members: t.cfg.Nodes, settle: t.cfg.ReturnSettle, background: background}
 	return func(name string) (kubernetes.Interface, error) {
 		client, err := builder.Client(name)
 		if err != nil {
@@ -54,8 +60,10 @@ func (t *term) replicaClients(taken takenOver, pods cache.SharedIndexInformer) (
 
 // replicaRules applies the rules of substitutes to the writes of a controller for replicas.
 type replicaRules struct {
-	pods    cache.Indexer
-	members func() []NodeHealth
+	pods       cache.Indexer
+	members    func() []NodeHealth
+	settle     time.Duration
+	background *sync.WaitGroup
 }
 
 // siblings returns the live pods of the same owner.
@@ -89,10 +97,8 @@ func (r replicaRules) markSubstitute(pod *corev1.Pod) {
 
 // checkDelete refuses to delete a pod instead of a substitute only because the other side of a
 // partition has marked it as not ready. The leader is about to undo that.
-func (r replicaRules) checkDelete(namespace, name string) error {
-	obj, _, _ := r.pods.GetByKey(cache.NewObjectName(namespace, name).String()) // this store has no errors
-	pod, ok := obj.(*corev1.Pod)
-	if !ok || !isMarkedUnready(pod) || isSubstitute(pod) {
+func (r replicaRules) checkDelete(pod *corev1.Pod) error {
+	if !isMarkedUnready(pod) || isSubstitute(pod) {
 		return nil
 	}
 	isBack := func(m NodeHealth) bool {
@@ -102,6 +108,20 @@ func (r replicaRules) checkDelete(namespace, name string) error {
 		return errReturning
 	}
 	return nil
+}
+
+// deleteDelay returns how long a pod must still serve. A node that has just returned learns of
+// changes some seconds late, and would send requests to a substitute that has ended.
+func (r replicaRules) deleteDelay(pod *corev1.Pod, now time.Time) (delay time.Duration) {
+	if !isSubstitute(pod) || podReady(pod).Status != corev1.ConditionTrue {
+		return 0
+	}
+	for _, m := range r.members() {
+		if m.State == NodeAlive {
+			delay = max(delay, m.Since.Add(r.settle).Sub(now))
+		}
+	}
+	return min(delay, r.settle)
 }
 
 // These three types put [replicaRules] in front of a client's calls for pods.
@@ -135,8 +155,32 @@ func (p replicaPods) Create(ctx context.Context, pod *corev1.Pod, options metav1
 }
 
 func (p replicaPods) Delete(ctx context.Context, name string, options metav1.DeleteOptions) error {
-	if err := p.rules.checkDelete(p.namespace, name); err != nil {
+	obj, _, _ := p.rules.pods.GetByKey(cache.NewObjectName(p.namespace, name).String()) // this store has no errors
+	pod, known := obj.(*corev1.Pod)
+	if !known {
+		return p.PodInterface.Delete(ctx, name, options)
+	}
+	if err := p.rules.checkDelete(pod); err != nil {
 		return err
 	}
-	return p.PodInterface.Delete(ctx, name, options)
+	delay := p.rules.deleteDelay(pod, time.Now())
+	if delay == 0 {
+		return p.PodInterface.Delete(ctx, name, options)
+	}
+	// The controller leaves this owner alone until it sees the deletion. Waiting here would also
+	// hold up the others.
+	p.rules.background.Go(func() {
+		for attempt := range deleteAttempts {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(delay):
+			}
+			if err := p.PodInterface.Delete(ctx, name, options); err == nil || apierrors.IsNotFound(err) {
+				return
+			}
+			delay = time.Second << attempt
+		}
+	})
+	return nil
 }

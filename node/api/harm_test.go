@@ -36,6 +36,8 @@ type harmBed struct {
 	terms    uint64
 }
 
+const returnSettle = time.Second
+
 func TestFaultsDoNoHarm(t *testing.T) {
 	b := &harmBed{plane: startPlane(t)}
 	for _, name := range []string{"n1", "n2", "n3"} {
@@ -74,7 +76,7 @@ func (b *harmBed) lead(t *testing.T, evictionDelay time.Duration) {
 	b.minority.Store(false)
 	cfg := b.term(b.terms, nil)
 	cfg.Node, cfg.Nodes, cfg.Changed, cfg.Report = "elsewhere", b.who.members, b.who.changed, b.who.tell
-	cfg.EvictionDelay, cfg.StallGrace = evictionDelay, time.Second
+	cfg.EvictionDelay, cfg.StallGrace, cfg.ReturnSettle = evictionDelay, time.Second, returnSettle
 	cfg.APIServers = func() []netip.AddrPort { return nil }
 	cfg.Component = &sched.Component{Side: b.side, Confirm: func(context.Context) error {
 		if b.minority.Load() {
@@ -250,8 +252,11 @@ func (b *harmBed) originalReturns(t *testing.T) {
 	b.untouched(t, original, bare) // it is its Service's last endpoint
 	b.setReady(t, substitute)
 	b.awaitSame(t, original, "not ready", func(pod *corev1.Pod) bool { return !isReady(pod) })
+	returned := time.Now()
 	b.who.set(sched.NodeAlive, "n2")
-	b.awaitSame(t, substitute, "deleted", isDeleted)
+	if b.awaitSame(t, substitute, "deleted", isDeleted); time.Since(returned) < returnSettle {
+		t.Error("the substitute ended before the node could have caught up")
+	}
 	b.untouched(t, original, bare)
 }
 

@@ -92,6 +92,7 @@ func TestMembers(t *testing.T) {
 	who := newCrowd(names...)
 	cfg := p.term(1, nil)
 	cfg.Node, cfg.Nodes, cfg.Changed, cfg.Report = "elsewhere", who.members, who.changed, who.tell
+	cfg.ReturnSettle = 0
 	cfg.NodeGrace = 12 * time.Second // no kubelet renews the Leases; the leader does
 	cfg.APIServers = func() []netip.AddrPort { return nil }
 	started := time.Now()
