@@ -59,19 +59,22 @@ func (o *onceBed) partition(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	rest, ids := o.Others(leader), []string{"db-0", "job", "single"}
+	rest, ids := o.Others(leader), []string{"db-0", "job", "single", "claimant"}
 	return inTurn(ctx,
 		o.launch(
 			workload{name: "db", prefers: leader, class: csiClass},
 			workload{kind: kindJob, name: "job", prefers: leader},
 			workload{kind: kindDeployment, name: "single", prefers: leader, policy: "once"},
+			workload{kind: kindDeployment, name: "claimant", prefers: leader, class: csiClass},
+			workload{name: "local", prefers: leader, class: localClass},
 			workload{kind: kindDeployment, name: everywhere, prefers: leader}),
-		o.isolate(leader), o.moved(rest, ids...),
+		o.pinned(leader, "local-0"), o.isolate(leader), o.moved(rest, ids...), o.runOn([]string{leader}, "local-0"),
 		o.runOn(rest, everywhere), o.runOn([]string{leader}, everywhere),
 		o.component(rest...), o.outside(leader), o.tellsSide(rest[0]), o.tellsSide(leader),
 		o.reports("db-0 as frozen", func(s testbed.RunOnce) bool { return slices.Contains(s.Frozen, o.name+"/db-0") }, leader),
 		o.event(leader, "db-0", "Frozen", ""), o.event(rest[0], "db-0", "Replaced", ""),
-		o.heal, o.waitHealthy, o.runOn(rest, ids...), o.keptVolume("db-0"))
+		o.heal, o.waitHealthy, o.runOn(rest, ids...), o.keptVolume("db-0", "claimant"),
+		o.runOn([]string{leader}, "local-0"), o.startedOnce("local-0"))
 }
 
 // allAlone cuts all links, as a switch does when it reboots.

@@ -31,6 +31,7 @@ const (
 func (b *Bed) OnceEtcd(ctx context.Context) error {
 	return b.onceParts(ctx,
 		oncePart{"etcd loses a follower node and the leader node", (*onceBed).etcdSurvives},
+		oncePart{"a pinned pod with a local volume starts after a reboot without a network", (*onceBed).bootsAlone},
 		oncePart{"local volumes wait or start empty", (*onceBed).localVolumes})
 }
 

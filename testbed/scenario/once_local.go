@@ -44,6 +44,11 @@ func (o *onceBed) localVolumes(ctx context.Context) error {
 			workload{name: "waits", prefers: victim, class: localClass},
 			workload{name: "by-claim", prefers: victim, class: localClass, claimAnnotations: startEmpty()},
 			workload{name: "by-class", prefers: victim, class: scratchClass}),
+		o.pinned(victim, "waits-0"),
+		func(context.Context) error {
+			o.log.givenUp = o.log.latest("waits-0", o.Nodes).UID
+			return nil
+		},
 		o.crash(victim), o.moved(rest, "by-claim-0", "by-class-0"),
 		o.event(via, "waits-0", "VolumeOnLostNode", "kubectl delete pvc"), o.stayDown("waits-0"),
 		o.kubectlStep(via, "-n", o.name, "delete", "pvc", "data-waits-0", "--timeout="+o.opts.Patience.String()),
@@ -57,4 +62,18 @@ func (o *onceBed) localVolumes(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// bootsAlone reboots a node that is cut off. Only its pinned pod may start.
+func (o *onceBed) bootsAlone(ctx context.Context) error {
+	_, node, err := o.roles(ctx)
+	if err != nil {
+		return err
+	}
+	here, rest := []string{node}, o.Others(node)
+	return inTurn(ctx,
+		o.launch(workload{name: "local", prefers: node, class: localClass}, workload{name: "free", prefers: node}),
+		o.pinned(node, "local-0"), o.isolate(node), o.crash(node), o.start(node),
+		o.runOn(here, "local-0"), o.outside(node), o.runOn(rest, "free-0"),
+		o.heal, o.waitHealthy, o.runOn(here, "local-0"), o.keptVolume("local-0"))
 }

@@ -31,6 +31,9 @@ type identityLog struct {
 	index  map[heartbeat.Process]int // into runs
 	runs   []history.Run             // oldest first
 	pauses []history.Pause
+	// givenUp is the UID of a pinned pod whose claim was deleted. It may start again when its node
+	// boots.
+	givenUp string
 }
 
 // read reads the new heartbeats.
@@ -77,7 +80,9 @@ func (l *identityLog) check() (time.Duration, error) {
 	if err := l.read(); err != nil {
 		return 0, err
 	}
-	runs := slices.DeleteFunc(slices.Clone(l.runs), func(r history.Run) bool { return strings.HasPrefix(r.Identity, everywhere) })
+	runs := slices.DeleteFunc(slices.Clone(l.runs), func(r history.Run) bool {
+		return strings.HasPrefix(r.Identity, everywhere) || l.givenUp != "" && r.UID == l.givenUp
+	})
 	return history.CheckOnce(runs, l.pauses, resumeGrace)
 }
 
@@ -146,6 +151,16 @@ func (o *onceBed) undisturbed(ctx context.Context, identities []string, steps ..
 		}
 	}
 	return nil
+}
+
+// startedOnce fails if an identity was ever restarted or replaced.
+func (o *onceBed) startedOnce(identity string) step {
+	return func(context.Context) error {
+		if runs := slices.DeleteFunc(slices.Clone(o.log.runs), func(r history.Run) bool { return r.Identity != identity }); len(runs) != 1 {
+			return fmt.Errorf("%s has these runs: %v", identity, runs)
+		}
+		return nil
+	}
 }
 
 // keptVolume fails if an identity ever started without the data of its first run.

@@ -46,6 +46,10 @@ func (b *Bed) outside(nodes ...string) step {
 	return b.reports("why it is not primary", func(s testbed.RunOnce) bool { return !s.Primary && s.Why != "" }, nodes...)
 }
 
+func (o *onceBed) pinned(node, pod string) step {
+	return o.reports(pod+" as pinned", func(s testbed.RunOnce) bool { return slices.Contains(s.Pinned, o.name+"/"+pod) }, node)
+}
+
 // waitHealthy waits until all nodes are ready, accept pods and are in the primary component.
 func (o *onceBed) waitHealthy(ctx context.Context) error {
 	err := o.every(ctx, 500*time.Millisecond, "all daemons are ready", func(ctx context.Context) error {

@@ -36,9 +36,10 @@ type workload struct {
 	prefers string // a node; empty spreads the pods
 	policy  string // empty leaves the default
 
+	class string // of the volume at /data, for a StatefulSet or a Deployment; empty means none
+
 	// These are for StatefulSets.
-	replicas         int32  // zero means one
-	class            string // of the volume at /data; empty means none
+	replicas         int32 // zero means one
 	claimAnnotations map[string]string
 	containers       []corev1.Container // start before the one that logs
 }
@@ -90,6 +91,9 @@ func (w workload) template(log string) corev1.PodTemplateSpec {
 
 // create creates the workload, whose pods write to a log in the shared directory.
 func (w workload) create(ctx context.Context, c kubernetes.Interface, namespace, log string) (err error) {
+	if err := w.createVolumes(ctx, c, namespace); err != nil {
+		return err
+	}
 	meta, opts, template := metav1.ObjectMeta{Name: w.name, Namespace: namespace}, metav1.CreateOptions{}, w.template(log)
 	if w.policy != "" {
 		meta.Annotations = map[string]string{policyAnnotation: w.policy}
@@ -103,8 +107,7 @@ func (w workload) create(ctx context.Context, c kubernetes.Interface, namespace,
 			PodManagementPolicy: appsv1.ParallelPodManagement,
 		}})
 	case kindDeployment:
-		spec := appsv1.DeploymentSpec{Selector: selector, Template: template}
-		_, err = c.AppsV1().Deployments(namespace).Create(ctx, &appsv1.Deployment{ObjectMeta: meta, Spec: spec}, opts)
+		err = w.createDeployment(ctx, c, &appsv1.Deployment{ObjectMeta: meta, Spec: appsv1.DeploymentSpec{Selector: selector, Template: template}})
 	case kindJob:
 		_, err = c.BatchV1().Jobs(namespace).Create(ctx, &batchv1.Job{ObjectMeta: meta, Spec: job}, opts)
 	case kindCronJob:
@@ -117,26 +120,48 @@ func (w workload) create(ctx context.Context, c kubernetes.Interface, namespace,
 	return err
 }
 
-// createSet creates a StatefulSet with its volumes.
-func (w workload) createSet(ctx context.Context, c kubernetes.Interface, set *appsv1.StatefulSet) error {
-	if w.class == csiClass {
-		for _, pod := range w.identities() {
-			_, err := c.CoreV1().PersistentVolumes().Create(ctx, csiVolume(set.Namespace, "data-"+pod), metav1.CreateOptions{})
-			if err != nil && !exists(err) {
-				return err
-			}
+func (w workload) claim(name string) corev1.PersistentVolumeClaim {
+	return corev1.PersistentVolumeClaim{
+		ObjectMeta: metav1.ObjectMeta{Name: name, Annotations: w.claimAnnotations},
+		Spec: corev1.PersistentVolumeClaimSpec{
+			StorageClassName: &w.class, AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce},
+			Resources: corev1.VolumeResourceRequirements{Requests: volumeSize()},
+		},
+	}
+}
+
+// createVolumes creates the CSI volumes, which have no provisioner.
+func (w workload) createVolumes(ctx context.Context, c kubernetes.Interface, namespace string) error {
+	if w.class != csiClass {
+		return nil
+	}
+	for _, pod := range w.identities() {
+		_, err := c.CoreV1().PersistentVolumes().Create(ctx, csiVolume(namespace, "data-"+pod), metav1.CreateOptions{})
+		if err != nil && !exists(err) {
+			return err
 		}
 	}
+	return nil
+}
+
+func (w workload) createSet(ctx context.Context, c kubernetes.Interface, set *appsv1.StatefulSet) error {
 	if w.class != "" {
-		set.Spec.VolumeClaimTemplates = []corev1.PersistentVolumeClaim{{
-			ObjectMeta: metav1.ObjectMeta{Name: "data", Annotations: w.claimAnnotations},
-			Spec: corev1.PersistentVolumeClaimSpec{
-				StorageClassName: &w.class, AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce},
-				Resources: corev1.VolumeResourceRequirements{Requests: volumeSize()},
-			},
-		}}
+		set.Spec.VolumeClaimTemplates = []corev1.PersistentVolumeClaim{w.claim("data")}
 	}
 	_, err := c.AppsV1().StatefulSets(set.Namespace).Create(ctx, set, metav1.CreateOptions{})
+	return err
+}
+
+func (w workload) createDeployment(ctx context.Context, c kubernetes.Interface, d *appsv1.Deployment) error {
+	if w.class != "" {
+		claim, pod := w.claim("data-"+w.name), &d.Spec.Template.Spec
+		if _, err := c.CoreV1().PersistentVolumeClaims(d.Namespace).Create(ctx, &claim, metav1.CreateOptions{}); err != nil && !exists(err) {
+			return err
+		}
+		source := corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: claim.Name}}
+		pod.Volumes = append(pod.Volumes, corev1.Volume{Name: "data", VolumeSource: source})
+	}
+	_, err := c.AppsV1().Deployments(d.Namespace).Create(ctx, d, metav1.CreateOptions{})
 	return err
 }
 
