@@ -158,8 +158,13 @@ func (a *Agent) Confirm(ctx context.Context) error {
 // this node keeps its identities, and the fence is disarmed. No more identities start here until
 // [Agent.Stay]. If only pinned pods still have processes, the node counts as fenced at once.
 func (a *Agent) Leave(ctx context.Context) error {
-	if err := a.cfg.Fence.ReleaseIdle(); err != nil {
-		a.cfg.Log.Warn("pods that have stopped stay reserved for this node", "err", err)
+	a.mu.Lock()
+	upgraded := a.upgraded
+	a.mu.Unlock()
+	if upgraded { // an older leader would take a fenced node for dead, and might give up its volumes
+		if err := a.cfg.Fence.ReleaseIdle(); err != nil {
+			a.cfg.Log.Warn("pods that have stopped stay reserved for this node", "err", err)
+		}
 	}
 	a.mu.Lock()
 	a.leaving = true
