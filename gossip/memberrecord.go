@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/mootkube/moot/gossip/crdt"
@@ -50,9 +49,14 @@ const (
 	CurrentCapability = CapabilityPins
 )
 
-// AllHave reports whether all members have a capability.
-func AllHave(members []MemberRecord, c Capability) bool {
-	return !slices.ContainsFunc(members, func(m MemberRecord) bool { return m.Capability < c })
+// Lacking returns the names of the members that lack a capability.
+func Lacking(members []MemberRecord, c Capability) (names []string) {
+	for _, m := range members {
+		if m.Capability < c {
+			names = append(names, m.Name)
+		}
+	}
+	return names
 }
 
 // Encryption describes a member's WireGuard endpoint, which receives the packets for its pods.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -34,6 +35,8 @@ type runOnce struct {
 	// refused is set when the API rejected a write because this side was not primary. Controllers
 	// back off for up to 17 minutes after such errors.
 	refused atomic.Bool
+	// withoutPins names the members whose version lacks [gossip.CapabilityPins].
+	withoutPins atomic.Pointer[[]string]
 }
 
 // openRunOnce loads the state and starts nothing. The replica's gossip agent must exist before the
@@ -101,7 +104,9 @@ func (n *Node) primaryComponent(r *replica) component {
 			list, err := r.registry.List(ctx)
 			if err == nil {
 				members, older := voters(list)
-				err = r.once.agent.Register(members, older, gossip.AllHave(list, gossip.CapabilityPins))
+				withoutPins := gossip.Lacking(list, gossip.CapabilityPins)
+				r.once.withoutPins.Store(&withoutPins)
+				err = r.once.agent.Register(members, older, len(withoutPins) == 0)
 				start()
 			}
 			if err != nil && ctx.Err() == nil {
@@ -153,7 +158,7 @@ func (o *runOnce) forTerm(changed <-chan struct{}) (c *sched.Component, outdated
 	if enforced {
 		c = &sched.Component{Changed: changed, Confirm: o.agent.Confirm, Side: func() sched.Side {
 			s := o.agent.Status()
-			return sched.Side{Primary: s.Primary, Why: s.Why, Parked: s.Parked, Fenced: s.Fenced}
+			return sched.Side{Primary: s.Primary, Why: s.Why, Parked: s.Parked, Fenced: s.Fenced, Older: *cmp.Or(o.withoutPins.Load(), new([]string))}
 		}}
 	}
 	return c, func() bool {

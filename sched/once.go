@@ -33,12 +33,14 @@ type Side struct {
 	Why     string   // why it is not primary
 	Parked  []string // members that keep their pods while their daemons are stopped
 	Fenced  []string // members whose pods that must not run twice have stopped
+	Older   []string // members whose version knows neither exclusive claims nor pins
 }
 
 // onceJudgement is the decision about a node's pods that must not run twice. The zero value treats
 // them like other pods.
 type onceJudgement struct {
 	enforced bool
+	older    bool      // see Side.Older
 	fenced   bool      // the pods have certainly stopped
 	lost     time.Time // when the pods were lost; zero if they stay
 	why      string    // why the pods stay
@@ -49,7 +51,7 @@ func isOnce(pod *corev1.Pod) bool { return partition.Of(pod) == partition.Once }
 // judgeOnce decides for one node. overdue is when the node was fenced, if it is stalled, or is alive
 // but has stayed fenced for longer than a return takes. Its disk may be full, for example.
 func judgeOnce(name string, j judgement, side Side, overdue time.Time) onceJudgement {
-	once := onceJudgement{enforced: true, fenced: slices.Contains(side.Fenced, name)}
+	once := onceJudgement{enforced: true, older: slices.Contains(side.Older, name), fenced: slices.Contains(side.Fenced, name)}
 	switch {
 	case !side.Primary:
 		once.why = "this side is not primary: " + side.Why

@@ -40,6 +40,7 @@ func TestOncePodsWaitForTheFence(t *testing.T) {
 		want, why string
 	}{
 		{name: "fenced", j: dead, side: fenced, want: due},
+		{name: "an older node", j: dead, side: Side{Primary: true, Fenced: []string{"n2"}, Older: []string{"n2"}}, want: "db-0:once@-5 single:once@50 ending:once@-10 nas:evict@290"},
 		{name: "lease not ended", j: dead, side: Side{Primary: true}, want: waiting, why: "run lease"},
 		{name: "parked", j: dead, side: Side{Primary: true, Parked: []string{"n2"}}, want: waiting, why: "moot remove n2"},
 		{name: "not primary", j: dead, side: Side{Why: "1 of 3"}, want: waiting, why: "1 of 3"},

@@ -45,6 +45,11 @@ type podFacts struct {
 // fateOf decides about a pod whose node is not healthy.
 func (r rules) fateOf(pod *corev1.Pod, facts podFacts, j judgement) fate {
 	terminating, once := pod.DeletionTimestamp != nil, isOnce(pod)
+	if j.once.older && !partition.IsOnceForOlderNodes(pod) {
+		j.once = onceJudgement{} // no fence stops it
+	}
+	// A claim may have been terminating for long, while its pod runs.
+	facts.abandoned = facts.abandoned && j.verdict == VerdictEvict
 	taint := corev1.TaintNodeUnreachable
 	if j.verdict == VerdictKeep && !j.planned && !once {
 		taint = corev1.TaintNodeNotReady

@@ -63,6 +63,10 @@ func TestFates(t *testing.T) {
 			"their claims were deleted", testRules, podFacts{local: true, abandoned: true}, dead,
 			"web:replace@-10 hidden:replace@-10 bare:replace@-10 cache:replace@-10 leaving:replace@-10 agent:replace@-10 over:replace@-10",
 		},
+		{
+			"a claim is terminating on a stalled node", testRules, podFacts{local: true, abandoned: true}, judgement{verdict: VerdictStall, lost: true, silent: at(0)},
+			"web:stay hidden:stay bare:stay cache:stay leaving:stay",
+		},
 		{"perhaps not dead", testRules, podFacts{}, judgement{verdict: VerdictExpect, lost: true, why: "starts", until: at(9)}, "web:wait@9 hidden:wait@9 bare:wait@9 cache:wait@9"},
 		{
 			"stalled", testRules, podFacts{blocks: true}, judgement{verdict: VerdictStall, lost: true, silent: at(50), patience: 5 * time.Minute},

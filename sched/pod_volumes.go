@@ -189,7 +189,8 @@ func (nc *nodeController) reconcileStrandedClaim(ctx context.Context, pod *corev
 
 // givesUp reports whether a claim may be deleted automatically.
 func (nc *nodeController) givesUp(pod *corev1.Pod, claim *corev1.PersistentVolumeClaim, lost []string, judged map[string]judgement) bool {
-	if !nc.primary || !nc.view.startsEmpty(claim) || !isRecreated(claim, pod) {
+	pinned := len(partition.PinnedBy(pod)) > 0 // it may still be running
+	if !nc.primary || pinned || !nc.view.startsEmpty(claim) || !isRecreated(claim, pod) {
 		return false
 	}
 	for _, name := range lost {

@@ -7,6 +7,7 @@ package partition
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
@@ -101,6 +102,14 @@ func OfMeta(pod metav1.Object, hasClaims bool) Policy {
 		return Once
 	}
 	return Everywhere
+}
+
+// IsOnceForOlderNodes reports whether a node also fences a pod if its version knows neither
+// exclusive claims nor the policy [Pinned].
+func IsOnceForOlderNodes(pod *corev1.Pod) bool {
+	known := metav1.ObjectMeta{OwnerReferences: pod.OwnerReferences, Annotations: maps.Clone(pod.Annotations)}
+	maps.DeleteFunc(known.Annotations, func(key, value string) bool { return key == ExclusiveAnnotation || value == string(Pinned) })
+	return OfMeta(&known, len(Claims(pod)) > 0) == Once
 }
 
 // IsCustom reports whether an owner is a custom resource rather than a built-in workload.

@@ -53,7 +53,8 @@ func IsLocal(volume *corev1.PersistentVolume, node string) bool {
 func IsExclusive(claim *corev1.PersistentVolumeClaim, volume *corev1.PersistentVolume, node string) bool {
 	modes := claim.Spec.AccessModes
 	single := slices.Contains(modes, corev1.ReadWriteOnce) || slices.Contains(modes, corev1.ReadWriteOncePod)
-	return single && !slices.Contains(modes, corev1.ReadWriteMany) && (volume == nil || volume.Spec.HostPath == nil && !IsLocal(volume, node))
+	shared := slices.Contains(modes, corev1.ReadWriteMany) || slices.Contains(modes, corev1.ReadOnlyMany) // upstream then attaches it to several nodes
+	return single && !shared && (volume == nil || volume.Spec.HostPath == nil && !IsLocal(volume, node))
 }
 
 // VolumeLookup returns a claim and its volume. Either is nil if it does not exist.

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"strings"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
@@ -17,19 +18,23 @@ func TestKindsOfVolumes(t *testing.T) {
 	for _, tt := range []struct {
 		name             string
 		volume           *corev1.PersistentVolume
-		mode             corev1.PersistentVolumeAccessMode
+		modes            string
 		local, exclusive bool
 	}{
-		{"local path", on(corev1.LabelHostname, "host"), corev1.ReadWriteOnce, true, false},
-		{"a driver's own label", on("topology.topolvm.io/node", "n1"), corev1.ReadWriteOnce, true, false},
-		{"two hosts", on(corev1.LabelHostname, "n1", "n2"), corev1.ReadWriteOnce, false, true},
-		{"zone", on(corev1.LabelTopologyZone, "a"), corev1.ReadWriteOncePod, false, true},
-		{"NAS", nas, corev1.ReadWriteOnce, false, true},
-		{"shared NAS", nas, corev1.ReadWriteMany, false, false},
-		{"read-only NAS", nas, corev1.ReadOnlyMany, false, false},
-		{"host path", hostPath, corev1.ReadWriteOnce, false, false},
+		{"local path", on(corev1.LabelHostname, "host"), "ReadWriteOnce", true, false},
+		{"a driver's own label", on("topology.topolvm.io/node", "n1"), "ReadWriteOnce", true, false},
+		{"two hosts", on(corev1.LabelHostname, "n1", "n2"), "ReadWriteOnce", false, true},
+		{"zone", on(corev1.LabelTopologyZone, "a"), "ReadWriteOncePod", false, true},
+		{"NAS", nas, "ReadWriteOnce", false, true},
+		{"shared NAS", nas, "ReadWriteMany", false, false},
+		{"read-only NAS", nas, "ReadOnlyMany", false, false},
+		{"one writer or many readers", nas, "ReadWriteOnce ReadOnlyMany", false, false},
+		{"host path", hostPath, "ReadWriteOnce", false, false},
 	} {
-		claim := &corev1.PersistentVolumeClaim{Spec: corev1.PersistentVolumeClaimSpec{AccessModes: []corev1.PersistentVolumeAccessMode{tt.mode}}}
+		claim := &corev1.PersistentVolumeClaim{}
+		for mode := range strings.FieldsSeq(tt.modes) {
+			claim.Spec.AccessModes = append(claim.Spec.AccessModes, corev1.PersistentVolumeAccessMode(mode))
+		}
 		if local, exclusive := IsLocal(tt.volume, "n1"), IsExclusive(claim, tt.volume, "n1"); local != tt.local || exclusive != tt.exclusive {
 			t.Errorf("%s: local %t, exclusive %t", tt.name, local, exclusive)
 		}
