@@ -267,7 +267,7 @@ accept-together: bin/accept ## concurrent clients on 3 nodes, including Helm, ge
 bin/testbed-csi:
 	@$(GO) build -ldflags '-s -w' -o $@ ./testbed/csi
 
-accept-once accept-once-etcd accept-once-rounds: bin/testbed-csi
+e2e accept-once accept-once-etcd accept-once-rounds: bin/testbed-csi
 
 accept-once: bin/accept ## StatefulSets and Jobs move in a partition, outlast a killed daemon, and never run twice (root)
 	bin/accept once
