@@ -33,8 +33,8 @@ type Cell struct {
 
 // Cells returns the matrix, in the order of the table.
 //
-// Some cells are regression tests, and their comments name the harm that [Cell.Violations] finds in
-// version 0.2.
+// Some cells are regression tests, and their comments name the harm that version 0.2 does.
+// [Cell.Violations] checks for it.
 func Cells() []Cell {
 	leader, follower, empty, all := []Role{Leader}, []Role{Follower}, []Role{Empty}, roles(3)
 	var cells []Cell
