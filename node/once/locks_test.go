@@ -142,7 +142,7 @@ func TestNextDaemonTakesOver(t *testing.T) {
 		away   time.Duration
 		runs   bool
 	}{{"quick restart", false, lease / 2, true}, {"slow restart", false, lease, true}, {"very slow restart", false, time.Hour, false}, {"planned stop", true, time.Hour, true}} {
-		now, dir := time.Hour, t.TempDir()
+		now, dir := fence.Now()+time.Hour, t.TempDir() // OpenLocks reads the real clock
 		l := openLocks(t, dir, &now)
 		grant(t, l, fence.Pod{UID: "a", Identity: "ns/db-0"})
 		if tt.parked {
