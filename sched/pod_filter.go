@@ -53,7 +53,7 @@ func (t *term) runFiltered(ctx context.Context, client kubernetes.Interface) err
 		loops = append(loops, func() { evictor.Run(ctx) })
 	}
 	var running sync.WaitGroup
-	clientFor, err := t.replicaClients(taken, pods.Informer(), &running)
+	clientFor, err := t.replicaClients(client, taken, pods.Informer(), &running)
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/kubernetes"
 	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/rest"
@@ -22,14 +23,18 @@ import (
 	"github.com/mootkube/moot/sched/partition"
 )
 
-// deleteAttempts lasts about as long as upstream waits for a deletion before it asks again.
-const deleteAttempts = 9
+const (
+	// withdrawWithin is how long all nodes take to notice that a pod is not ready.
+	withdrawWithin = time.Second
+	// deleteAttempts lasts about as long as upstream waits for a deletion before it asks again.
+	deleteAttempts = 9
+)
 
 var errReturning = errors.New("its node is back, and the pod may be ready again in a moment")
 
 // replicaClients returns a function that creates the client of a controller for replicas. As
 // upstream, each acts as the service account of its name. Delayed deletions run in background.
-func (t *term) replicaClients(taken takenOver, pods cache.SharedIndexInformer, background *sync.WaitGroup) (func(name string) (kubernetes.Interface, error), error) {
+func (t *term) replicaClients(leader kubernetes.Interface, taken takenOver, pods cache.SharedIndexInformer, background *sync.WaitGroup) (func(name string) (kubernetes.Interface, error), error) {
 	if err := pods.AddIndexers(cache.Indexers{byOwner: func(obj any) ([]string, error) { return ownerOf(obj), nil }}); err != nil {
 		return nil, fmt.Errorf("index pods by owner: %w", err)
 	}
@@ -48,7 +53,7 @@ func (t *term) replicaClients(taken takenOver, pods cache.SharedIndexInformer, b
 		return nil, fmt.Errorf("create client of the controllers: %w", err)
 	}
 	builder := clientbuilder.NewDynamicClientBuilder(rest.AnonymousClientConfig(config), root.CoreV1(), metav1.NamespaceSystem)
-	rules := replicaRules{pods: pods.GetIndexer(), members: t.cfg.Nodes, settle: t.cfg.ReturnSettle, background: background}
+	rules := replicaRules{leader: leader, pods: pods.GetIndexer(), members: t.cfg.Nodes, settle: t.cfg.ReturnSettle, background: background}
 	return func(name string) (kubernetes.Interface, error) {
 		client, err := builder.Client(name)
 		if err != nil {
@@ -60,6 +65,7 @@ func (t *term) replicaClients(taken takenOver, pods cache.SharedIndexInformer, b
 
 // replicaRules applies the rules of substitutes to the writes of a controller for replicas.
 type replicaRules struct {
+	leader     kubernetes.Interface
 	pods       cache.Indexer
 	members    func() []NodeHealth
 	settle     time.Duration
@@ -110,18 +116,37 @@ func (r replicaRules) checkDelete(pod *corev1.Pod) error {
 	return nil
 }
 
-// deleteDelay returns how long a pod must still serve. A node that has just returned learns of
-// changes some seconds late, and would send requests to a substitute that has ended.
-func (r replicaRules) deleteDelay(pod *corev1.Pod, now time.Time) (delay time.Duration) {
-	if !isSubstitute(pod) || podReady(pod).Status != corev1.ConditionTrue {
-		return 0
-	}
-	for _, m := range r.members() {
-		if m.State == NodeAlive {
-			delay = max(delay, m.Since.Add(r.settle).Sub(now))
+// endSubstitute calls remove once no client is sent to a ready substitute any more. Many programs
+// stop listening at SIGTERM, so the pod leaves its Services first. And a node that has just returned
+// learns of changes some seconds late, so the pod keeps serving for a while.
+func (r replicaRules) endSubstitute(ctx context.Context, pod *corev1.Pod, remove func() error) {
+	wait := func(d time.Duration) bool {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-time.After(d):
+			return true
 		}
 	}
-	return min(delay, r.settle)
+	var settles time.Duration
+	for _, m := range r.members() {
+		if m.State == NodeAlive {
+			settles = max(settles, time.Until(m.Since.Add(r.settle)))
+		}
+	}
+	if !wait(min(settles, r.settle)) {
+		return
+	}
+	unready := patch{Metadata: patchMeta{UID: pod.UID}, Status: &patchStat{Conditions: []patchCondition{{
+		Type: string(corev1.PodReady), Status: string(corev1.ConditionFalse), Reason: new("SubstituteEnds"), LastTransitionTime: new(metav1.Now()),
+	}}}}.encode()
+	// If this fails, the pod ends like any other.
+	_, _ = r.leader.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.StrategicMergePatchType, unready, metav1.PatchOptions{}, "status")
+	for attempt := 0; attempt < deleteAttempts && wait(withdrawWithin<<attempt); attempt++ {
+		if err := remove(); err == nil || apierrors.IsNotFound(err) {
+			return
+		}
+	}
 }
 
 // These three types put [replicaRules] in front of a client's calls for pods.
@@ -155,32 +180,20 @@ func (p replicaPods) Create(ctx context.Context, pod *corev1.Pod, options metav1
 }
 
 func (p replicaPods) Delete(ctx context.Context, name string, options metav1.DeleteOptions) error {
+	remove := func() error { return p.PodInterface.Delete(ctx, name, options) }
 	obj, _, _ := p.rules.pods.GetByKey(cache.NewObjectName(p.namespace, name).String()) // this store has no errors
 	pod, known := obj.(*corev1.Pod)
 	if !known {
-		return p.PodInterface.Delete(ctx, name, options)
+		return remove()
+	}
+	if isSubstitute(pod) && podReady(pod).Status == corev1.ConditionTrue {
+		// The controller leaves this owner alone until it sees the deletion. Waiting here would also
+		// hold up the others.
+		p.rules.background.Go(func() { p.rules.endSubstitute(ctx, pod, remove) })
+		return nil
 	}
 	if err := p.rules.checkDelete(pod); err != nil {
 		return err
 	}
-	delay := p.rules.deleteDelay(pod, time.Now())
-	if delay == 0 {
-		return p.PodInterface.Delete(ctx, name, options)
-	}
-	// The controller leaves this owner alone until it sees the deletion. Waiting here would also
-	// hold up the others.
-	p.rules.background.Go(func() {
-		for attempt := range deleteAttempts {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(delay):
-			}
-			if err := p.PodInterface.Delete(ctx, name, options); err == nil || apierrors.IsNotFound(err) {
-				return
-			}
-			delay = time.Second << attempt
-		}
-	})
-	return nil
+	return remove()
 }

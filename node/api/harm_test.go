@@ -254,8 +254,8 @@ func (b *harmBed) originalReturns(t *testing.T) {
 	b.awaitSame(t, original, "not ready", func(pod *corev1.Pod) bool { return !isReady(pod) })
 	returned := time.Now()
 	b.who.set(sched.NodeAlive, "n2")
-	if b.awaitSame(t, substitute, "deleted", isDeleted); time.Since(returned) < returnSettle {
-		t.Error("the substitute ended before the node could have caught up")
+	if isReady(b.awaitSame(t, substitute, "deleted", isDeleted)) || time.Since(returned) < returnSettle {
+		t.Error("the substitute ended while it was an endpoint, or before the node could have caught up")
 	}
 	b.untouched(t, original, bare)
 }
