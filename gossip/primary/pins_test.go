@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-func (c *cluster) pin(name rune, wanted bool) {
-	f := &c.machines[name].fence
+// pin makes node c ask for a pin, or drop it.
+func (c *cluster) pin(wanted bool) {
+	f := &c.machines['c'].fence
 	f.with(func() { f.wantsPin = wanted })
 	pass(2 * time.Second)
 }
@@ -21,7 +22,7 @@ func (c *cluster) countsAsFenced(by rune, want ...string) {
 
 func TestPinnedPodStaysOnAnySide(t *testing.T) {
 	simulate(t, "abc", TieLeader, 'c', func(c *cluster) {
-		c.pin('c', true)
+		c.pin(true)
 		c.partition("c")
 		c.settles("ab", "c")
 		c.countsAsFenced('a', "c")
@@ -31,7 +32,7 @@ func TestPinnedPodStaysOnAnySide(t *testing.T) {
 		c.partition("")
 		c.settles("abc", "c")
 		c.undisturbed()
-		c.pin('c', false)
+		c.pin(false)
 		c.partition("c")
 		c.settles("ab", "a")
 	})
@@ -39,7 +40,7 @@ func TestPinnedPodStaysOnAnySide(t *testing.T) {
 
 func TestLeavingMemberKeepsItsPinsUntilItIsRemoved(t *testing.T) {
 	simulate(t, "abc", TieLeader, 'c', func(c *cluster) {
-		c.pin('c', true)
+		c.pin(true)
 		c.must(c.leave("c"))
 		c.countsAsFenced('a', "c")
 		c.powerOff("c")
@@ -53,7 +54,7 @@ func TestPinsWaitForTheUpgradeOfAllMembers(t *testing.T) {
 	simulate(t, "abc", TieLeader, 'c', func(c *cluster) {
 		c.outdated = true
 		c.register("abc", "abc")
-		c.pin('c', true)
+		c.pin(true)
 		if pins := c.machines['a'].agent.Pins(testIdentity); len(pins) > 0 {
 			c.t.Errorf("the record has %v", pins)
 		}
