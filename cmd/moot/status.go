@@ -158,7 +158,7 @@ func lostPods(s node.Status, now time.Time) (lines []string) {
 		if n.Waiting > 0 {
 			until := ""
 			if !n.WaitsUntil.IsZero() {
-				until = fmt.Sprintf(", for another %s", max(0, n.WaitsUntil.Sub(now)).Round(time.Second))
+				until = fmt.Sprintf(", for another %s at most", max(0, n.WaitsUntil.Sub(now)).Round(time.Second))
 			}
 			lines = append(lines, fmt.Sprintf("%s: %d wait for the node%s: %s", n.Name, n.Waiting, until, n.Why))
 		}

@@ -15,11 +15,17 @@ func TestLostPods(t *testing.T) {
 		"all well": {`{"leader":"n1","leading":{"nodes":[{"name":"n2","verdict":"keep"}]}}`, ""},
 		"the leader": {
 			`{"leader":"n1","members":[{"name":"n2","state":"dead"}],"leading":{"nodes":[
-				{"name":"n2","verdict":"hold","replacing":3,"waiting":2,"why":"most members were lost at once","waitsUntil":"2026-01-02T03:06:15Z"},
+				{"name":"n2","verdict":"evict","replacing":3,"waiting":2,"why":"no substitute can be started","waitsUntil":"2026-01-02T03:06:15Z"},
 				{"name":"n3","verdict":"evict","replacing":1}]}}`,
 			"n2: 3 to be replaced on other nodes\n" +
-				"n2: 2 wait for the node, for another 2m10s at most: most members were lost at once\n" +
+				"n2: 2 wait for the node, for another 2m10s at most: no substitute can be started\n" +
 				"n3: 1 to be replaced on other nodes",
+		},
+		"a side that is not primary": {
+			`{"leading":{"nodes":[{"name":"n2","verdict":"evict","substituted":3,"staying":2,"waiting":1,"why":"only the primary side deletes pods"}]}}`,
+			"n2: 3 have substitutes on other nodes\n" +
+				"n2: 2 cannot run elsewhere, and stay\n" +
+				"n2: 1 wait for the node: only the primary side deletes pods",
 		},
 		"another leads": {`{"leader":"n1","members":[{"name":"n2","state":"dead"}]}`, "some members are dead: moot status on n1, the leader, shows what happens to their pods"},
 		"none is dead":  {`{"leader":"n1","members":[{"name":"n2","state":"alive"}]}`, ""},
