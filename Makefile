@@ -21,7 +21,7 @@ NODES ?= 3
 SIM ?= 3,5,10,50
 OBJECTS ?= 1000
 HOURS ?= 100
-FROM ?= 2219adc 6d2a731
+FROM ?= 2219adc 6d2a731 67ad17e
 SUITES ?= bookworm trixie
 ARCH ?= amd64 arm64
 

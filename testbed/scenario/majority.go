@@ -208,7 +208,7 @@ func namesOf(pods []corev1.Pod) (out []string) {
 }
 
 // Asleep pauses all nodes at once, as if their hypervisor were suspended, and then only the leader.
-// No pod may move when they resume.
+// When they resume, the Deployments must have their earlier containers, and no other pod may move.
 func (b *Bed) Asleep(ctx context.Context, pause, watchFor time.Duration) error {
 	leader, err := b.OneLeader(ctx, b.Nodes)
 	if err != nil {
@@ -220,7 +220,11 @@ func (b *Bed) Asleep(ctx context.Context, pause, watchFor time.Duration) error {
 		return err
 	}
 	for _, nodes := range [][]string{b.Nodes, {leader}} {
-		before, err := m.running(ctx)
+		before, err := m.running(ctx, m.apps...)
+		if err != nil {
+			return err
+		}
+		job, err := m.running(ctx, "job")
 		if err != nil {
 			return err
 		}
@@ -237,16 +241,17 @@ func (b *Bed) Asleep(ctx context.Context, pause, watchFor time.Duration) error {
 			if err := errors.Join(m.complete(ctx, rest), m.jobRuns(ctx, rest)); err != nil {
 				return err
 			}
-			if before, err = m.running(ctx); err != nil {
+			if job, err = m.running(ctx, "job"); err != nil {
 				return err
 			}
 		}
+		maps.Copy(before, job)
 		if err := b.Resume(ctx, nodes...); err != nil {
 			return err
 		}
 		err = b.holds(ctx, watchFor, "after the pause of "+strings.Join(nodes, ", "), func(ctx context.Context) error {
 			return m.eventually(ctx, "a list of pods", func(ctx context.Context) error {
-				now, err := m.running(ctx)
+				now, err := m.running(ctx, append([]string{"job"}, m.apps...)...)
 				if err != nil || maps.Equal(now, before) {
 					return err
 				}
@@ -265,9 +270,9 @@ func (b *Bed) Asleep(ctx context.Context, pause, watchFor time.Duration) error {
 }
 
 // running describes each pod's node and containers, to detect moves and restarts.
-func (m *majority) running(ctx context.Context) (map[string]string, error) {
+func (m *majority) running(ctx context.Context, apps ...string) (map[string]string, error) {
 	all := map[string]string{}
-	for _, app := range append([]string{"job"}, m.apps...) {
+	for _, app := range apps {
 		pods, err := m.pods(ctx, m.last, app)
 		if err != nil {
 			return nil, err
@@ -276,7 +281,7 @@ func (m *majority) running(ctx context.Context) (map[string]string, error) {
 			maps.Copy(all, uids(pods))
 			continue
 		}
-		// Run leases expire in a long pause, so these containers restart in place.
+		// Run leases expire in a long pause, so these containers may restart in place.
 		for _, p := range pods {
 			all[string(p.UID)] = p.Spec.NodeName
 		}

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/mootkube/moot/testbed"
 )
 
 //go:embed upgrade.yaml
@@ -61,7 +63,7 @@ func (b *Bed) Upgrade(ctx context.Context, rate int) error {
 	u.log.field("shared-0", "late", "alone") // must be present once the node has returned
 	return inTurn(ctx, u.returnLate, u.eachSeesOthers, u.nothingMissing,
 		func(ctx context.Context) error { return u.upgradeNode(ctx, u.late) },
-		u.oneHistory, u.component(all...), u.nothingMissing, u.restoreOlder)
+		u.oneHistory, u.component(all...), u.pinsRunningPod, u.sameContainers, u.nothingMissing, u.restoreOlder)
 }
 
 // inTurn does one step after the other until one fails.
@@ -119,8 +121,10 @@ func (u *upgrade) fill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if _, err := u.Kubectl(ctx, u.client, "-n", u.name, "rollout", "status", "statefulset/db", "--timeout=5m"); err != nil {
-		return err
+	for _, set := range []string{"statefulset/db", "statefulset/single"} {
+		if _, err := u.Kubectl(ctx, u.client, "-n", u.name, "rollout", "status", set, "--timeout=5m"); err != nil {
+			return err
+		}
 	}
 	if u.unchanged, err = u.objects(ctx, u.client); err != nil {
 		return err
@@ -218,6 +222,15 @@ func (u *upgrade) sameContainers(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+// pinsRunningPod waits until a pod that the older version started is pinned.
+func (u *upgrade) pinsRunningPod(ctx context.Context) error {
+	node, err := u.Kubectl(ctx, u.client, "-n", u.name, "get", "pod", "single-0", "-o", "jsonpath={.spec.nodeName}")
+	if err != nil {
+		return err
+	}
+	return u.reports("single-0 as pinned", func(s testbed.RunOnce) bool { return slices.Contains(s.Pinned, u.name+"/single-0") }, strings.TrimSpace(node))(ctx)
 }
 
 // eachSeesOthers writes through each node and reads it through all.
