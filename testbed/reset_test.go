@@ -15,7 +15,7 @@ func TestResetNodeStartsAgain(t *testing.T) {
 	c := up(t, 2, nil)
 	mustOn(t, c, "n1", "echo kept >"+SharedDir+"/word")
 	mustOn(t, c, "n1", `cd /sys/fs/cgroup/freezer || exit 0
-		mkdir -p kubepods/pod1; sleep 600 >/dev/null 2>&1 & echo $! >kubepods/pod1/cgroup.procs`)
+		mkdir -p kubepods/pod1/container; sleep 600 >/dev/null 2>&1 & echo $! >kubepods/pod1/container/cgroup.procs`)
 	if err := c.FreezePod(t.Context(), "n1", "1"); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		t.Fatal(err)
 	}
