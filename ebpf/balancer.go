@@ -11,6 +11,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/link"
@@ -299,6 +300,18 @@ func (b *Balancer) SetAddresses(own []netip.Addr) error {
 		return fmt.Errorf("list own addresses: %w", err)
 	}
 	return deleteAll(m, gone)
+}
+
+// Heartbeat tells the programs that this process serves for the given time. See [Service.Daemon].
+func (b *Balancer) Heartbeat(lasts time.Duration) error {
+	now, err := monotonicNow()
+	if err != nil {
+		return err
+	}
+	if err := b.coll.Maps["moot_heartbeat"].Put(uint32(0), now+uint64(max(lasts, 0))); err != nil {
+		return fmt.Errorf("write heartbeat: %w", err)
+	}
+	return nil
 }
 
 // SetDevices sets the interfaces that receive packets from other machines: the uplinks, and those

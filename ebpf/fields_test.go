@@ -19,6 +19,7 @@ func TestEveryServiceFieldReachesTheMaps(t *testing.T) {
 		"Service.Drop":     func(s *Service) { s.Drop = true },
 		"Service.Sources":  func(s *Service) { s.Sources = []netip.Prefix{netip.MustParsePrefix("10.9.0.0/16")} },
 		"Service.NoMaglev": func(s *Service) { s.NoMaglev = true },
+		"Service.Daemon":   func(s *Service) { s.Daemon = true },
 		"Backend.Addr":     func(s *Service) { s.Backends[0].Addr = other },
 		"Backend.Local":    func(s *Service) { s.Backends[0].Local = !s.Backends[0].Local },
 	}

@@ -73,6 +73,7 @@ const (
 	serviceSources = 1 << 1
 	serviceNear    = 1 << 2
 	servicePlain   = 1 << 3
+	serviceDaemon  = 1 << 4
 	backendLocal   = 1 << 0
 	backendDrains  = 1 << 1
 

@@ -33,6 +33,7 @@ type Side uint8
 const (
 	Inside  Side = 0 // sockets on this node: pods and the host
 	Outside Side = 1 // packets that reach this node from elsewhere
+	Standby Side = 2 // sockets on this node while its daemon is silent; see [Service.Daemon]
 )
 
 // Frontend is an address that clients connect to. The unspecified address stands for every address
@@ -45,8 +46,11 @@ type Frontend struct {
 
 func (f Frontend) String() string {
 	side := "inside"
-	if f.Side == Outside {
+	switch f.Side {
+	case Outside:
 		side = "outside"
+	case Standby:
+		side = "inside, as standby"
 	}
 	return fmt.Sprintf("%s %s from %s", f.Protocol, f.Addr, side)
 }
@@ -76,6 +80,9 @@ type Service struct {
 	// clients get another backend for their next connection when the backends change, and nodes may
 	// choose different backends for the same client.
 	NoMaglev bool
+	// Daemon marks an inside frontend whose backends are this process. While its
+	// [Balancer.Heartbeat] has expired, sockets use the same frontend's [Standby], if it exists.
+	Daemon bool
 }
 
 // maxBackends is the limit for one frontend: the size of the largest Maglev table.
@@ -120,7 +127,7 @@ func (f Frontend) valid() error {
 	if f.Protocol != TCP && f.Protocol != UDP {
 		return fmt.Errorf("frontend %s: only TCP and UDP are balanced", f)
 	}
-	if f.Side != Inside && f.Side != Outside {
+	if f.Side > Standby {
 		return fmt.Errorf("frontend %s %s: side %d unknown", f.Protocol, f.Addr, f.Side)
 	}
 	return nil

@@ -72,6 +72,7 @@ type sockMapSpecs struct {
 	MootAddresses *ebpf.MapSpec `ebpf:"moot_addresses"`
 	MootAffinity  *ebpf.MapSpec `ebpf:"moot_affinity"`
 	MootAsked     *ebpf.MapSpec `ebpf:"moot_asked"`
+	MootHeartbeat *ebpf.MapSpec `ebpf:"moot_heartbeat"`
 	MootMembers   *ebpf.MapSpec `ebpf:"moot_members"`
 	MootOrigins   *ebpf.MapSpec `ebpf:"moot_origins"`
 	MootServices  *ebpf.MapSpec `ebpf:"moot_services"`
@@ -111,6 +112,7 @@ type sockMaps struct {
 	MootAddresses *ebpf.Map `ebpf:"moot_addresses"`
 	MootAffinity  *ebpf.Map `ebpf:"moot_affinity"`
 	MootAsked     *ebpf.Map `ebpf:"moot_asked"`
+	MootHeartbeat *ebpf.Map `ebpf:"moot_heartbeat"`
 	MootMembers   *ebpf.Map `ebpf:"moot_members"`
 	MootOrigins   *ebpf.Map `ebpf:"moot_origins"`
 	MootServices  *ebpf.Map `ebpf:"moot_services"`
@@ -124,6 +126,7 @@ func (m *sockMaps) Close() error {
 		m.MootAddresses,
 		m.MootAffinity,
 		m.MootAsked,
+		m.MootHeartbeat,
 		m.MootMembers,
 		m.MootOrigins,
 		m.MootServices,

@@ -165,6 +165,56 @@ func said(t *testing.T, network string, c net.Conn) string {
 	return string(buf[:n])
 }
 
+func TestStandbyServesWhileTheDaemonIsSilent(t *testing.T) {
+	cfg, in := inNode(t)
+	if !in {
+		return
+	}
+	b := openNode(t, cfg)
+	own, other := named(t, "10.42.0.2"), named(t, "10.42.0.3")
+	want := map[Frontend]Service{}
+	for _, p := range []Protocol{TCP, UDP} {
+		standby := frontend("10.43.0.10:53", p)
+		standby.Side = Standby
+		want[standby] = Service{Backends: []Backend{other}}
+		want[frontend("10.43.0.10:53", p)] = Service{Backends: []Backend{own}, Daemon: true}
+		want[frontend("10.43.0.11:53", p)] = Service{Backends: []Backend{own}, Daemon: true}
+	}
+	if err := b.Resync(want); err != nil {
+		t.Fatal(err)
+	}
+	check := func(when string, who Backend) {
+		t.Helper()
+		for _, network := range []string{"tcp", "udp"} {
+			if _, got := connect(t, network, "10.43.0.10:53"); got != who.Addr.Addr().String() {
+				t.Errorf("%s, %s: %s answered, want %s", when, network, got, who.Addr.Addr())
+			}
+			if _, got := connect(t, network, "10.43.0.11:53"); got != "10.42.0.2" {
+				t.Errorf("%s, %s without a standby: %s answered, want the daemon", when, network, got)
+			}
+		}
+	}
+	beat := func(lasts time.Duration) {
+		t.Helper()
+		if err := b.Heartbeat(lasts); err != nil {
+			t.Fatal(err)
+		}
+	}
+	check("before the first heartbeat", other)
+	beat(time.Hour)
+	check("after a heartbeat", own)
+	beat(time.Nanosecond)
+	check("after it has expired", other)
+	beat(time.Hour)
+	if err := b.Close(); err != nil {
+		t.Fatal(err)
+	}
+	b = openNode(t, cfg)
+	check("before the next daemon's first heartbeat", other)
+	beat(time.Hour)
+	check("after its heartbeat", own)
+}
+
 func TestSocketsReachServices(t *testing.T) {
 	cfg, in := inNode(t)
 	if !in {

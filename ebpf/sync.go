@@ -121,6 +121,9 @@ func (b *Balancer) plan(f Frontend, s Service) (*change, error) {
 	if s.NoMaglev {
 		next.service.Flags |= servicePlain
 	}
+	if s.Daemon {
+		next.service.Flags |= serviceDaemon
+	}
 	sources := sourcesOf(s.Sources)
 	next.digest = b.digest(next.service, slots, draining, hasMembers(key, next.service), sources)
 	old, known := b.entries[key]

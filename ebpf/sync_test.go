@@ -23,6 +23,8 @@ func shop() map[Frontend]Service {
 		{netip.MustParseAddrPort("0.0.0.0:30083"), TCP, Outside}: {Name: "many outside", Backends: backendsOf(near + 1)},
 		{netip.MustParseAddrPort("10.43.0.5:80"), TCP, Outside}:  {Name: "plain", Backends: backendsOf(near + 1), NoMaglev: true},
 		frontend("10.43.0.2:80", TCP):                            {Name: "affinity", Backends: pods, Affinity: time.Hour},
+		frontend("10.43.0.10:53", UDP):                           {Name: "daemon", Backends: pods[:1], Daemon: true},
+		{netip.MustParseAddrPort("10.43.0.10:53"), UDP, Standby}: {Name: "standby", Backends: pods[1:]},
 		frontend("10.43.0.3:80", UDP):                            {Name: "none"},
 		frontend("10.43.0.4:80", UDP):                            {Name: "silent", Drop: true},
 		{netip.MustParseAddrPort("0.0.0.0:30080"), TCP, Outside}: {Name: "table", Backends: pods},
@@ -111,10 +113,10 @@ func TestUnchangedFrontendsAreNotWritten(t *testing.T) {
 			before := b.entries[keyOf(f)].service
 			s := shop()[f]
 			change(&s)
-			if len(s.Sources) > 0 && f.Side == Inside {
+			if len(s.Sources) > 0 && f.Side != Outside {
 				continue // inside frontends reject source ranges
 			}
-			if what == "who drains" && (f.Side == Inside || f.Protocol == TCP) {
+			if what == "who drains" && (f.Side != Outside || f.Protocol == TCP) {
 				continue // has no effect on these frontends
 			}
 			next := b.next

@@ -20,6 +20,7 @@ struct addr {
 enum side {
 	SIDE_INSIDE = 0,
 	SIDE_OUTSIDE = 1,
+	SIDE_STANDBY = 2, /* replaces SIDE_INSIDE while the daemon is silent; see SERVICE_DAEMON */
 };
 
 /* A frontend. The unspecified address stands for every address of this node. */
@@ -35,6 +36,7 @@ enum service_flags {
 	SERVICE_SOURCES = 1 << 1, /* only clients in the map sources are let in */
 	SERVICE_NEAR = 1 << 2,    /* all backends lie in the frontend, none in the map slots */
 	SERVICE_PLAIN = 1 << 3,   /* for SIDE_OUTSIDE: without a Maglev table */
+	SERVICE_DAEMON = 1 << 4,  /* for SIDE_INSIDE: this node's daemon is the backend */
 };
 
 struct service {

@@ -31,6 +31,15 @@ struct {
 	__type(value, struct origin_key);
 } moot_asked SEC(".maps");
 
+/* The time until which the daemon counts as running, in CLOCK_MONOTONIC. The map is not pinned,
+ * so each daemon starts as silent. */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, __u64);
+} moot_heartbeat SEC(".maps");
+
 static __always_inline int is_v4(const struct addr *a)
 {
 	return !a->word[0] && !a->word[1] && a->word[2] == bpf_htonl(0xffff);
@@ -66,6 +75,26 @@ static __always_inline struct frontend *find(struct bpf_sock_addr *ctx, struct f
 		key->addr.word[2] = 0;
 	}
 	return bpf_map_lookup_elem(&moot_services, key);
+}
+
+/* or_standby replaces a frontend that a silent daemon serves with its standby, if it has one. */
+static __always_inline struct frontend *or_standby(struct frontend *front, struct frontend_key *key)
+{
+	struct frontend *standby;
+	__u32 first = 0;
+	__u64 *until;
+
+	if (!front || !(front->service.flags & SERVICE_DAEMON))
+		return front;
+	until = bpf_map_lookup_elem(&moot_heartbeat, &first);
+	if (!until || bpf_ktime_get_ns() < *until)
+		return front;
+	key->side = SIDE_STANDBY;
+	standby = bpf_map_lookup_elem(&moot_services, key);
+	if (standby)
+		return standby;
+	key->side = SIDE_INSIDE;
+	return front;
 }
 
 /* The kernel may reuse an entry's memory as soon as the entry is replaced, even for a later
@@ -192,7 +221,7 @@ static __always_inline int serve(struct bpf_sock_addr *ctx, const struct addr *a
 		key.proto = UDP;
 	else
 		return 0;
-	front = find(ctx, &key);
+	front = or_standby(find(ctx, &key), &key);
 	for (int i = 0; front && i < TRIES; i++) {
 		__u32 set = front->service.set;
 

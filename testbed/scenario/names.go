@@ -33,8 +33,8 @@ type names struct {
 
 // Names looks up every kind of DNS name from a pod on each node. Then it crashes the leader and
 // isolates a node. It measures how long the other nodes keep returning the lost node's pod, and
-// checks that names resolve on the isolated node. Finally it restarts a daemon and checks that
-// every query is answered meanwhile.
+// checks that names resolve on the isolated node. Finally it stalls, kills and restarts a daemon,
+// and checks that its node's queries are answered meanwhile.
 func (b *Bed) Names(ctx context.Context) (err error) {
 	n, err := b.openNames(ctx)
 	if err != nil {
@@ -49,7 +49,7 @@ func (b *Bed) Names(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	for _, fault := range []func(context.Context, string) error{n.crash, n.isolate, n.restart} {
+	for _, fault := range []func(context.Context, string) error{n.crash, n.isolate, n.silence, n.restart} {
 		if err := fault(ctx, victim); err != nil {
 			return err
 		}
@@ -321,6 +321,40 @@ func (n *names) isolate(ctx context.Context, lone string) error {
 	n.Printf("%s isolated: its headless answers have only its own pod after %s, other nodes' answers omit that pod after %s; names resolve on it",
 		lone, seconds(alone), seconds(elsewhere))
 	return n.Heal(ctx)
+}
+
+// silence stalls a node's daemon, and then kills it. Clients on the node must still reach DNS and
+// the API.
+func (n *names) silence(ctx context.Context, node string) error {
+	served := func(ctx context.Context) error {
+		out, err := n.on(ctx, node, nil, "testbed-web", "query", "--server", dnsIP, "--tries", "1", "--timeout", "500ms", "A", n.full("web"))
+		if err == nil && out != "A "+n.service {
+			err = fmt.Errorf("answered %q", out)
+		}
+		if err == nil {
+			_, err = n.on(ctx, node, nil, "kubectl", "--server", "https://10.43.0.1", "--request-timeout", "2s", "get", "--raw", "/livez/ping")
+		}
+		return err
+	}
+	for _, fault := range []struct {
+		what     string
+		do, undo func(context.Context, ...string) error
+	}{{"SIGSTOP", n.StallDaemon, n.ContinueDaemon}, {"kill -9", n.Kill, n.Start}} {
+		if err := fault.do(ctx, node); err != nil {
+			return err
+		}
+		began := time.Now()
+		err := n.eventually(ctx, "DNS and the API on "+node+" after "+fault.what, served)
+		took := time.Since(began)
+		if err := errors.Join(err, fault.undo(ctx, node)); err != nil {
+			return err
+		}
+		n.Printf("%s of the daemon on %s: other nodes answer its clients' DNS and API requests after %s", fault.what, node, seconds(took))
+		if err := n.waitConverged(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // restart restarts a node's daemon while a client on the node sends queries continuously, without

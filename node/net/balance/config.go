@@ -21,7 +21,7 @@ type Config struct {
 }
 
 // NodeLocalService is a node-local Service: the daemon on every node serves it. Clients on this node use the
-// local daemon while it serves, and other nodes when it is about to stop.
+// local daemon while it serves, and other nodes when it is about to stop, hangs or was killed.
 type NodeLocalService struct {
 	Service types.NamespacedName
 	// Own lists the local server addresses. If it is empty, the Service's endpoints on this node

@@ -79,10 +79,16 @@ func plan(name proxy.ServicePortName, info proxy.ServicePort, endpoints []proxy.
 	// them, like kube-proxy: another node may answer.
 	own.Drop = info.InternalPolicyLocal() && len(inside) == 0 && anywhere
 	if at.nodeLocal != nil {
-		own = at.nodeLocal.route(own, endpoints, at.ipv6)
+		standby := base
+		own.Backends, standby.Backends = at.nodeLocal.route(endpoints, at.ipv6)
+		own.Drop, own.Daemon = false, len(standby.Backends) > 0
+		if own.Daemon {
+			add(addrOf(info.ClusterIP()), info.Port(), ebpf.Standby, standby)
+		}
 	}
 	add(addrOf(info.ClusterIP()), info.Port(), ebpf.Inside, own)
 	routed := own
+	routed.Daemon = false
 	routed.NoMaglev = true // every Service has a cluster IP, and few get external traffic on it
 	if protocol == ebpf.UDP {
 		routed.Draining = backendsOf(serving(endpoints), at.ipv6)
@@ -154,8 +160,9 @@ func (at planContext) allowsAllLocal(sources []netip.Prefix) bool {
 	})
 }
 
-// route points the cluster IP at this node, or at other nodes if this node does not serve.
-func (h *nodeLocalState) route(s ebpf.Service, endpoints []proxy.Endpoint, ipv6 bool) ebpf.Service {
+// route returns the backends of the cluster IP: this node, with the others as its standby, or the
+// others if this node does not serve.
+func (h *nodeLocalState) route(endpoints []proxy.Endpoint, ipv6 bool) (backends, standby []ebpf.Backend) {
 	var here, there []ebpf.Backend
 	for _, own := range h.own {
 		if own.Addr().Is6() == ipv6 {
@@ -174,15 +181,10 @@ func (h *nodeLocalState) route(s ebpf.Service, endpoints []proxy.Endpoint, ipv6 
 			here = append(here, b...)
 		}
 	}
-	first, second := here, there
-	if h.away {
-		first, second = there, here
+	if len(here) == 0 || h.away && len(there) > 0 {
+		return there, nil
 	}
-	if len(first) == 0 {
-		first = second
-	}
-	s.Backends, s.Drop = first, false
-	return s
+	return here, there
 }
 
 func (h *nodeLocalState) isOwn(e proxy.Endpoint) bool {

@@ -163,14 +163,14 @@ func TestPlan(t *testing.T) {
 			"TCP 10.43.0.9:80: 1\nTCP 192.0.2.7:80 from inside: 1\nTCP 192.0.2.7:80 from outside: 1"},
 		{"protocol", func(s *corev1.ServiceSpec) { s.Ports[0].Protocol = corev1.ProtocolSCTP }, []string{"n2"}, nil, false, ""},
 		{"node-local", func(s *corev1.ServiceSpec) { s.InternalTrafficPolicy = &localInside }, []string{"n1", "n2"},
-			&NodeLocalService{Serving: true}, false, "TCP 10.43.0.9:80: 1*"},
+			&NodeLocalService{Serving: true}, false, "TCP 10.43.0.9:80 from inside, as standby: 2\nTCP 10.43.0.9:80: 1*"},
 		{"node-local elsewhere", func(s *corev1.ServiceSpec) { s.InternalTrafficPolicy = &localInside }, []string{"n1", "n2", "n3 unready"},
 			&NodeLocalService{Serving: true}, true, "TCP 10.43.0.9:80: 2"},
 		{"node-local elsewhere, but nobody is", func(s *corev1.ServiceSpec) { s.InternalTrafficPolicy = &localInside }, []string{"n1"},
 			&NodeLocalService{Serving: true}, true, "TCP 10.43.0.9:80: 1*"},
 		{"node-local by address", nil, []string{"n2", "n3"},
 			&NodeLocalService{Serving: true, Own: []netip.AddrPort{netip.MustParseAddrPort("10.0.1.1:6443")}}, false,
-			"TCP 10.43.0.9:80: 10.0.1.1:6443*"},
+			"TCP 10.43.0.9:80 from inside, as standby: 1 2\nTCP 10.43.0.9:80: 10.0.1.1:6443*"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p, _ := running(t, func(cfg *Config) {

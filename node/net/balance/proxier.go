@@ -26,6 +26,10 @@ import (
 const (
 	retry       = time.Second      // delay after a failed sync
 	expireEvery = 30 * time.Second // interval at which finished external connections are deleted
+	// Local clients use other nodes' DNS and API when heartbeatLasts has passed since the last
+	// heartbeat. That is harmless if this daemon was only slow.
+	heartbeatEvery = 200 * time.Millisecond
+	heartbeatLasts = 500 * time.Millisecond
 )
 
 // kernel is the part of [ebpf.Balancer] that the proxier uses.
@@ -35,6 +39,7 @@ type kernel interface {
 	Disconnect(ctx context.Context, gone []ebpf.Target) (int, error)
 	ConnectedUDPBackends() ([]ebpf.Target, error)
 	Expire() (int, error)
+	Heartbeat(lasts time.Duration) error
 	hostKernel
 }
 
@@ -125,6 +130,7 @@ func (p *Proxier) Run(ctx context.Context) error {
 	group.Go(func() error { return p.loop(ctx) })
 	group.Go(func() error { return p.endConnections(ctx) })
 	group.Go(func() error { return p.expireConnections(ctx) })
+	group.Go(func() error { return p.sendHeartbeats(ctx) })
 	return group.Wait()
 }
 
@@ -187,6 +193,30 @@ func (p *Proxier) expireConnections(ctx context.Context) error {
 			p.cfg.Log.Warn("cannot delete finished external connections; they may evict idle ones", "err", err)
 		}
 		failed = err != nil
+	}
+}
+
+// sendHeartbeats keeps the clients of node-local Services on this node. It starts after the first
+// sync, which says what this daemon serves.
+func (p *Proxier) sendHeartbeats(ctx context.Context) error {
+	select {
+	case <-p.started:
+	case <-ctx.Done():
+		return nil
+	}
+	tick := time.NewTicker(heartbeatEvery)
+	defer tick.Stop()
+	for failed := false; ; {
+		err := p.kernel.Heartbeat(heartbeatLasts)
+		if err != nil && !failed {
+			p.cfg.Log.Warn("cannot send heartbeats to the kernel; pods use the DNS and API of other nodes", "err", err)
+		}
+		failed = err != nil
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick.C:
+		}
 	}
 }
 

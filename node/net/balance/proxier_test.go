@@ -73,6 +73,8 @@ func (l *fakeKernel) ConnectedUDPBackends() ([]ebpf.Target, error) { return l.ud
 
 func (l *fakeKernel) Expire() (int, error) { return 0, nil }
 
+func (l *fakeKernel) Heartbeat(time.Duration) error { return nil }
+
 func (l *fakeKernel) SetAddresses([]netip.Addr) error { return nil }
 
 func (l *fakeKernel) SetDevices(uplinks, _ []string) error {
