@@ -68,7 +68,7 @@ type Config struct {
 	// ReturnGrace is how long a pod whose node is back may take to become ready before its
 	// substitute takes its place.
 	ReturnGrace time.Duration
-	// ReturnSettle is how long ready substitutes keep serving after a member has returned.
+	// ReturnSettle is how long a member must be back before ready substitutes end.
 	ReturnSettle time.Duration
 	// StartupGrace is how long the leader waits for a member that it has not seen since it started.
 	// It is also how long a member that is back may take to become healthy.

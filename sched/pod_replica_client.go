@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -19,6 +20,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/controller-manager/pkg/clientbuilder"
+	"k8s.io/kubernetes/pkg/controller"
 
 	"github.com/mootkube/moot/sched/partition"
 )
@@ -53,7 +55,7 @@ func (t *term) replicaClients(leader kubernetes.Interface, taken takenOver, pods
 		return nil, fmt.Errorf("create client of the controllers: %w", err)
 	}
 	builder := clientbuilder.NewDynamicClientBuilder(rest.AnonymousClientConfig(config), root.CoreV1(), metav1.NamespaceSystem)
-	rules := replicaRules{leader: leader, pods: pods.GetIndexer(), members: t.cfg.Nodes, settle: t.cfg.ReturnSettle, background: background}
+	rules := replicaRules{leader: leader, pods: pods.GetIndexer(), members: t.cfg.Nodes, settle: t.cfg.ReturnSettle, background: background, log: t.cfg.Log}
 	return func(name string) (kubernetes.Interface, error) {
 		client, err := builder.Client(name)
 		if err != nil {
@@ -70,6 +72,7 @@ type replicaRules struct {
 	members    func() []NodeHealth
 	settle     time.Duration
 	background *sync.WaitGroup
+	log        *slog.Logger
 }
 
 // siblings returns the live pods of the same owner.
@@ -128,6 +131,7 @@ func (r replicaRules) endSubstitute(ctx context.Context, pod *corev1.Pod, remove
 			return true
 		}
 	}
+	wasSpare, asked := r.isSpare(pod), time.Now()
 	var settles time.Duration
 	for _, m := range r.members() {
 		if m.State == NodeAlive {
@@ -137,16 +141,41 @@ func (r replicaRules) endSubstitute(ctx context.Context, pod *corev1.Pod, remove
 	if !wait(min(settles, r.settle)) {
 		return
 	}
-	unready := patch{Metadata: patchMeta{UID: pod.UID}, Status: &patchStat{Conditions: []patchCondition{{
-		Type: string(corev1.PodReady), Status: string(corev1.ConditionFalse), Reason: new("SubstituteEnds"), LastTransitionTime: new(metav1.Now()),
-	}}}}.encode()
-	// If this fails, the pod ends like any other.
-	_, _ = r.leader.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.StrategicMergePatchType, unready, metav1.PatchOptions{}, "status")
-	for attempt := 0; attempt < deleteAttempts && wait(withdrawWithin<<attempt); attempt++ {
-		if err := remove(); err == nil || apierrors.IsNotFound(err) {
+	// The node of the other replicas may be lost again. The controller decides anew when it has
+	// given up on this deletion.
+	for wasSpare && !r.isSpare(pod) && len(r.siblings(pod)) > 1 {
+		if !wait(withdrawWithin) || time.Since(asked) > controller.ExpectationsTimeout {
 			return
 		}
 	}
+	unready := patch{Metadata: patchMeta{UID: pod.UID}, Status: &patchStat{Conditions: []patchCondition{{
+		Type: string(corev1.PodReady), Status: string(corev1.ConditionFalse), Reason: new("SubstituteEnds"), LastTransitionTime: new(metav1.Now()),
+	}}}}.encode()
+	failed := func(what string, err error) bool {
+		if err == nil || apierrors.IsNotFound(err) || ctx.Err() != nil {
+			return false
+		}
+		r.log.Warn("cannot "+what, "object", pod.Namespace+"/"+pod.Name, "err", err)
+		return true
+	}
+	_, err := r.leader.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.StrategicMergePatchType, unready, metav1.PatchOptions{}, "status")
+	failed("take substitute out of its Services", err) // it then ends like any other pod
+	for attempt := 0; attempt < deleteAttempts && wait(withdrawWithin<<attempt); attempt++ {
+		if !failed("delete substitute", remove()) {
+			return
+		}
+	}
+}
+
+// isSpare reports whether the pod's owner has another ready pod on a node that is alive.
+func (r replicaRules) isSpare(pod *corev1.Pod) bool {
+	alive := map[string]bool{}
+	for _, m := range r.members() {
+		alive[m.Name] = m.State == NodeAlive
+	}
+	return slices.ContainsFunc(r.siblings(pod), func(p *corev1.Pod) bool {
+		return p.UID != pod.UID && alive[p.Spec.NodeName] && podReady(p).Status == corev1.ConditionTrue
+	})
 }
 
 // These three types put [replicaRules] in front of a client's calls for pods.

@@ -99,17 +99,13 @@ func isKeptOutOfZone(pod *corev1.Pod) bool {
 		})
 }
 
-// substitutesFindNoNode reports whether the original's owner has substitutes, and the scheduler has
-// rejected all of them.
-func (v *view) substitutesFindNoNode(original *corev1.Pod) bool {
+// substitutesOf returns the live substitutes that have the same owner as an original.
+func (v *view) substitutesOf(original *corev1.Pod) []*corev1.Pod {
 	owner := partition.Owner(original)
 	if owner == nil {
-		return false
+		return nil
 	}
-	pods := slices.DeleteFunc(v.podsOf(byOwner, string(owner.UID)), func(pod *corev1.Pod) bool { return isOver(pod) || !isSubstitute(pod) })
-	return len(pods) > 0 && !slices.ContainsFunc(pods, func(pod *corev1.Pod) bool {
-		return podCondition(pod, corev1.PodScheduled).Status != corev1.ConditionFalse
-	})
+	return slices.DeleteFunc(v.podsOf(byOwner, string(owner.UID)), func(pod *corev1.Pod) bool { return isOver(pod) || !isSubstitute(pod) })
 }
 
 // hideOriginal queues the annotation that makes the pod's owner start a substitute. The annotation
@@ -129,9 +125,7 @@ func (nc *nodeController) reconcileSubstitutes(ctx context.Context, now time.Tim
 		if j := judged[pod.Spec.NodeName]; j.verdict != VerdictKeep || !j.isHealthy() {
 			continue
 		}
-		// Owners delete unscheduled pods first, and then those that are not ready.
-		left := nc.cfg.ReturnGrace - now.Sub(nc.returned.since(pod.UID, now))
-		if left > 0 && podReady(pod).Status != corev1.ConditionTrue && !nc.view.substitutesFindNoNode(pod) {
+		if left := nc.staysHiddenFor(pod, judged) - now.Sub(nc.returned.since(pod.UID, now)); left > 0 {
 			nc.work.requeueAfter(left)
 			continue
 		}
@@ -155,6 +149,23 @@ func (nc *nodeController) reconcileSubstitutes(ctx context.Context, now time.Tim
 			nc.annotate(ctx, pod, "keep substitute", map[string]*string{partition.SubstituteFor: nil, partition.MovedFrom: &from}, func() {})
 		}
 	}
+}
+
+// staysHiddenFor returns how long an original stays hidden after its node has returned.
+func (nc *nodeController) staysHiddenFor(original *corev1.Pod, judged map[string]judgement) time.Duration {
+	substitutes := nc.view.substitutesOf(original)
+	mayRun := func(pod *corev1.Pod) bool {
+		return podCondition(pod, corev1.PodScheduled).Status != corev1.ConditionFalse
+	}
+	switch {
+	case len(substitutes) > 0 && !slices.ContainsFunc(substitutes, mayRun):
+		return 0
+	case podReady(original).Status != corev1.ConditionTrue:
+		return nc.cfg.ReturnGrace // its owner would delete it instead of a substitute
+	case slices.ContainsFunc(substitutes, func(pod *corev1.Pod) bool { return serves(pod, judged) }):
+		return nc.cfg.ReturnSettle // a flapping node must not cost the substitutes
+	}
+	return 0
 }
 
 // withoutOriginal returns those substitutes among one owner's pods that outnumber the originals.

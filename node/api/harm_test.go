@@ -49,6 +49,7 @@ func TestFaultsDoNoHarm(t *testing.T) {
 		run           func(*testing.T)
 	}{
 		{"an original outlasts its substitute", time.Hour, b.originalReturns},
+		{"a flapping node costs no substitute", time.Hour, b.flap},
 		{"the other side's marks stop no pod", time.Hour, b.marksMerge},
 		{"only the primary side deletes", time.Second, b.primaryDeletes},
 		{"a stalled node keeps its pods", time.Hour, b.stall},
@@ -258,6 +259,30 @@ func (b *harmBed) originalReturns(t *testing.T) {
 		t.Error("the substitute ended while it was an endpoint, or before the node could have caught up")
 	}
 	b.untouched(t, original, bare)
+}
+
+// flap loses a node again as soon as its pod is ready. The same substitute must serve throughout.
+func (b *harmBed) flap(t *testing.T) {
+	original := b.start(t, "ReplicaSet", podOn("web", "n2"))
+	b.lose(t, "n2")
+	substitute := b.setReady(t, b.awaitSubstitute(t, original))
+	isUnready := func(pod *corev1.Pod) bool { return !isReady(pod) }
+	b.awaitSame(t, original, "not ready", isUnready)
+	returned := time.Now()
+	b.who.set(sched.NodeAlive, "n2")
+	b.awaitSame(t, original, "ready", isReady)
+	if b.who.set(sched.NodeDead, "n2"); time.Since(returned) >= returnSettle {
+		t.Skip("this machine is too slow to lose the node again in time")
+	}
+	b.awaitSame(t, original, "not ready", isUnready)
+	// A later substitute ends after all the delays that this one could have had.
+	third := map[string]string{"n1": "n3", "n3": "n1"}[substitute.Spec.NodeName]
+	other := b.start(t, "ReplicaSet", podOn("other", third))
+	b.lose(t, third)
+	later := b.setReady(t, b.awaitSubstitute(t, other))
+	b.who.set(sched.NodeAlive, third)
+	b.awaitSame(t, later, "deleted", isDeleted)
+	b.untouched(t, substitute)
 }
 
 // marksMerge writes what the other side of a partition has concluded about a healthy pod.
