@@ -19,8 +19,11 @@ const (
 	maxText   = 200
 )
 
-// apart is the time without trouble that ends a spell.
-const apart = time.Second
+// A spell ends after this time without trouble, and after no fewer tries than this.
+const (
+	spellEndsAfter = time.Second
+	spellEndsTries = 10
+)
 
 // Report summarizes the tries of one measurement window. Times are in nanoseconds.
 type Report struct {
@@ -35,8 +38,8 @@ type Report struct {
 	// try or a later one.
 	Gap time.Duration `json:"gap"`
 	// Spell is the longest period in which at least some tries failed or were slow. It runs from
-	// the start of the first such try to the first success that started after the last. A second
-	// without trouble ends a spell.
+	// the start of the first such try to the first success that started after the last. A second and ten
+	// tries without trouble end a spell.
 	Spell time.Duration `json:"spell"`
 	// Calm is the time since the last failed or slow try started, or else since the window started.
 	Calm    time.Duration   `json:"calm"`
@@ -215,16 +218,19 @@ func gap(tries []*try, now time.Time) time.Duration {
 func spell(tries []*try, now time.Time, slow time.Duration) time.Duration {
 	longest := time.Duration(0)
 	var first, last time.Time // troubled tries of the spell
+	good := 0                 // tries since the last
 	open := false             // nothing has succeeded since the last
 	for _, t := range tries {
 		switch {
 		case t.troubled(slow):
-			if first.IsZero() || t.began.Sub(last) > apart {
+			if first.IsZero() || t.began.Sub(last) > spellEndsAfter && good >= spellEndsTries {
 				first = t.began
 			}
-			last, open = t.began, true
+			last, open, good = t.began, true, 0
 		case open:
-			longest, open = max(longest, t.ended.Sub(first)), false
+			longest, open, good = max(longest, t.ended.Sub(first)), false, 1
+		default:
+			good++
 		}
 	}
 	if open {

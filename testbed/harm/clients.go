@@ -22,14 +22,15 @@ type clientKind struct {
 	wants func(workload) bool
 }
 
-// askers open a connection for each request, ten times a second, and give up after a second.
+// askers open a connection for each request, five times a second, and give up after a second.
+// More would make the clients the largest load on the host.
 func askers() clientKind {
-	return clientKind{[]string{"ask", "--every=100ms", "--timeout=1s", "--slow=1s"}, "18080", func(workload) bool { return true }}
+	return clientKind{[]string{"ask", "--every=200ms", "--timeout=1s", "--slow=1s"}, "18080", func(workload) bool { return true }}
 }
 
 // holders keep connections open and never give up, so only a reset counts as a failure.
 func holders() clientKind {
-	return clientKind{[]string{"hold", "--every=500ms", "--timeout=1h", "--conns=8"}, "18081", func(w workload) bool { return w.held }}
+	return clientKind{[]string{"hold", "--every=2s", "--timeout=1h", "--conns=8"}, "18081", func(w workload) bool { return w.held }}
 }
 
 // clients are processes on the nodes, outside pods, that call the Services by their cluster IPs.
@@ -72,7 +73,7 @@ func (d *deployment) startClients(ctx context.Context, kind clientKind, on []Rol
 		}
 		c.addresses[r] = net.JoinHostPort(addr.String(), kind.port)
 		// The kernel must not choose the client when a pod exhausts the node's memory.
-		argv := []string{"sh", "-c", `echo -1000 2>/dev/null >/proc/self/oom_score_adj; exec /run/testbed/bin/testbed-web "$@"`, "sh"}
+		argv := []string{"sh", "-c", `echo -1000 2>/dev/null >/proc/self/oom_score_adj; GOMAXPROCS=1 exec /run/testbed/bin/testbed-web "$@"`, "sh"}
 		argv = append(append(append(argv, kind.args...), "--listen="+c.addresses[r]), targets...)
 		processes.Go(func() {
 			var said strings.Builder

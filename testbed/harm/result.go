@@ -48,8 +48,8 @@ type Outcome struct {
 // Requests describes the failures of one client.
 type Requests struct {
 	Failed int `json:"failed"`
-	// Outage is the longest time in which all or some requests failed. A second without a failure
-	// ends it.
+	// Outage is the longest time in which all or some requests failed. Two seconds without a failure
+	// end it.
 	Outage Seconds `json:"outage"`
 	// Down is set if no request was answered in the last seconds of the fault.
 	Down bool `json:"down,omitzero"`

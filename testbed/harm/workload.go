@@ -110,7 +110,10 @@ func (w workload) service() *corev1.Service {
 func (w workload) template(nodes map[Role]string) corev1.PodTemplateSpec {
 	app := corev1.Container{
 		Name: "web", Image: testbed.DemoImage, Args: append([]string{"serve"}, w.args...),
-		Env: []corev1.EnvVar{fieldEnv("POD", "metadata.name"), fieldEnv("POD_UID", "metadata.uid"), fieldEnv("NODE", "spec.nodeName")},
+		Env: []corev1.EnvVar{
+			fieldEnv("POD", "metadata.name"), fieldEnv("POD_UID", "metadata.uid"), fieldEnv("NODE", "spec.nodeName"),
+			{Name: "GOMAXPROCS", Value: "1"}, // fewer threads to wake on a small host
+		},
 		ReadinessProbe: &corev1.Probe{
 			PeriodSeconds: 1,
 			ProbeHandler:  corev1.ProbeHandler{HTTPGet: &corev1.HTTPGetAction{Path: "/readyz", Port: intstr.FromInt32(appPort)}},
