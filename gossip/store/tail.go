@@ -66,6 +66,9 @@ func (s *Store) Tail(ctx context.Context, have crdt.Vector) (*Tail, error) {
 // TailToMerge is Tail for a peer that merges the changes into a history which this replica then
 // adopts. That peer does not need this replica's forgotten deletes, because its merged state
 // decides what is deleted.
+//
+// The stream starts with a snapshot. If it replayed the history, the peer's watchers would act on
+// states that are long past: its scheduler would bind a pod that already runs here, for example.
 func (s *Store) TailToMerge(ctx context.Context, have crdt.Vector) (*Tail, error) {
 	return s.tail(ctx, have, true)
 }
@@ -212,6 +215,7 @@ func (t *Tail) sync(v *view) error {
 	switch {
 	case t.next > 0 && t.next >= v.floor:
 		return nil
+	case t.merged && !t.have.Includes(v.included.vector()):
 	case t.have.Includes(v.compacted):
 		t.sent.Join(v.compacted)
 		t.next = max(t.next, 1)

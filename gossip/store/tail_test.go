@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -102,6 +103,42 @@ func TestTailResumes(t *testing.T) {
 				t.Error("the delete was not replicated")
 			}
 		})
+	}
+}
+
+// The other side of a partition gets only the newest state of each key, and then every new change.
+func TestMergeSkipsPastStates(t *testing.T) {
+	a, b := pair(t, nil)
+	for _, state := range []string{"pending", "bound", "ready"} {
+		put(t, a.s, "/registry/pods/substitute", state)
+		put(t, a.s, "/registry/pods/passing", state)
+	}
+	del(t, a.s, "/registry/pods/passing")
+	tail, err := a.s.TailToMerge(t.Context(), b.s.Vector())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tail.Close()
+	merge := func() (values []string) {
+		f, err := tail.Next(t.Context())
+		if err == nil {
+			err = b.s.Apply(t.Context(), onWire(t, f.Records), f.Vector)
+		}
+		if err != nil || !b.s.Vector().Includes(a.s.Vector()) {
+			t.Fatalf("incomplete after %+v: %v", f, err)
+		}
+		for _, r := range f.Records {
+			values = append(values, string(r.Value))
+		}
+		return values
+	}
+	if got := merge(); !slices.Equal(got, []string{"ready", ""}) {
+		t.Errorf("merged %q, want the last state and a delete", got)
+	}
+	put(t, a.s, "/registry/pods/substitute", "ending")
+	put(t, a.s, "/registry/pods/substitute", "ended")
+	if got := merge(); !slices.Equal(got, []string{"ending", "ended"}) {
+		t.Errorf("then merged %q", got)
 	}
 }
 
