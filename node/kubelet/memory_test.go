@@ -22,10 +22,10 @@ func requesting(uid string, n int64) *corev1.Pod {
 
 func TestReservation(t *testing.T) {
 	for name, c := range map[string]struct{ capacity, hugePages, allocatable, requested, used, want int64 }{ // in MiB
-		"a new small node":                    {capacity: 1024, want: 352},
+		"a new small node":                    {capacity: 1024, want: 358},
 		"a new large node":                    {capacity: 65536, want: 1024},
-		"less than the minimum":               {capacity: 500, want: 200},
-		"an upgrade with room":                {capacity: 2048, allocatable: 1948, requested: 1000, used: 1000, want: 384},
+		"less than the minimum":               {capacity: 500, want: 175},
+		"an upgrade with room":                {capacity: 2048, allocatable: 1948, requested: 1000, used: 1000, want: 512},
 		"an upgrade, nearly all requested":    {capacity: 2048, allocatable: 1948, requested: 1900, want: 48},
 		"an upgrade, all requested":           {capacity: 2048, allocatable: 1948, requested: 2000},
 		"an upgrade, nearly all used":         {capacity: 2048, allocatable: 1948, used: 1500, want: 73},

@@ -18,10 +18,10 @@ import (
 
 const reserveWithin = 10 * time.Second
 
-// fullReservation returns the daemon's share of a machine's memory: its heap, the page cache for its
-// code, and the shims and eBPF maps, which grow with the machine.
+// fullReservation returns the daemon's share of a machine's memory: its heap as the leader, the page
+// cache for its code, and the shims and eBPF maps, which grow with the machine.
 func fullReservation(capacity int64) int64 {
-	return min(320*mib+capacity/32, 1024*mib, capacity*2/5) / mib * mib
+	return min(384*mib+capacity/16, 1024*mib, capacity*35/100) / mib * mib
 }
 
 // userReserves reports whether the user's settings decide how much memory is reserved.
