@@ -70,6 +70,10 @@ func Run(ctx context.Context, s System, cells []Cell, done func(Cell, Result) er
 		if n < 0 {
 			n = len(cells)
 		}
+		// A node keeps its taint for memory pressure for five minutes.
+		if i := slices.IndexFunc(cells[:n], func(c Cell) bool { return c.fault == hogMemory }); i >= 0 {
+			n = i + 1
+		}
 		finished, err := s.runCluster(ctx, cells[:n], done)
 		switch {
 		case err == nil:
