@@ -15,7 +15,7 @@ import (
 const (
 	pingUrgently = checkEvery / 2     // on each tick, until the first answer
 	pingWatched  = 3 * checkEvery / 2 // on every second tick
-	pingDead     = time.Second        // more in large clusters
+	pingDead     = time.Second / 4    // more in large clusters; its pods get traffic again when it answers
 	pingAlive    = 10 * time.Second   // finds out whether pings get through
 	pingMissing  = 2 * time.Second    // while they do not
 	maxMissed    = 8                  // routine pings, before the fence counts as unreachable

@@ -23,6 +23,7 @@ const (
 // rejoinTarget is the retry state of one address at which a member may be.
 type rejoinTarget struct {
 	name   string // empty for a seed
+	state  State
 	next   time.Time
 	delay  time.Duration
 	busy   bool
@@ -106,7 +107,7 @@ func (s *rejoinLoop) first(now time.Time) bool {
 // step starts the attempts that are due, up to the limit.
 func (s *rejoinLoop) step(ctx context.Context, now time.Time) {
 	wanted := s.agent.rejoinAddresses()
-	for at, name := range wanted {
+	for at, m := range wanted {
 		k, ok := s.at[at]
 		if !ok {
 			k = &rejoinTarget{next: now.Add(rand.N(1 + time.Duration(len(wanted))*rejoinSpread))}
@@ -115,7 +116,10 @@ func (s *rejoinLoop) step(ctx context.Context, now time.Time) {
 			}
 			s.at[at] = k
 		}
-		k.name = name
+		if k.state == StateDead && m.State == StateStalled { // the network is back
+			k.next, k.delay = now, 0
+		}
+		k.name, k.state = m.Name, m.State
 	}
 	due := make([]netip.AddrPort, 0, len(s.at))
 	for at, k := range s.at {
@@ -175,11 +179,11 @@ func (s *rejoinLoop) refused() error {
 	return nil
 }
 
-// rejoinAddresses returns the addresses to try, with the member names if known.
-func (a *Agent) rejoinAddresses() map[netip.AddrPort]string {
-	out := make(map[netip.AddrPort]string)
+// rejoinAddresses returns the addresses to try, with their members if known.
+func (a *Agent) rejoinAddresses() map[netip.AddrPort]Member {
+	out := make(map[netip.AddrPort]Member)
 	for _, at := range a.cfg.Seeds() {
-		out[netip.AddrPortFrom(at.Addr().Unmap(), at.Port())] = ""
+		out[netip.AddrPortFrom(at.Addr().Unmap(), at.Port())] = Member{}
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -191,7 +195,7 @@ func (a *Agent) rejoinAddresses() map[netip.AddrPort]string {
 	for _, m := range a.members {
 		// A live member that serf reports as failed must learn of that to refute it.
 		if m.Addr.IsValid() && (m.State == StateDead || m.State == StateStalled || m.State == StateRestarting || m.State == StateSuspect && a.failed[m.Name]) {
-			out[m.Addr] = m.Name
+			out[m.Addr] = m
 		}
 	}
 	delete(out, a.advertise())

@@ -124,6 +124,21 @@ func TestMachineThatStopsAnsweringIsDead(t *testing.T) {
 	}
 }
 
+func TestSidesMeetSoonAfterALongPartition(t *testing.T) {
+	withFences(t, 3, func(t *testing.T, c *simulate.Cluster) {
+		for range 5 { // the backoff is random
+			c.Net.Partition(c.Nodes[0].Addr.Addr())
+			simulate.Pass(time.Minute)
+			c.Net.Heal()
+			await(t, 500*time.Millisecond, "its pods get traffic", func() bool {
+				m := memberOf(c.Nodes[1], "n1")
+				return m.Reachable || m.State == gossip.StateAlive
+			})
+			await(t, 1500*time.Millisecond, "it is alive", allSee(c.Nodes, "n1", gossip.StateAlive))
+		}
+	})
+}
+
 func TestPingsDoNotDelayADeath(t *testing.T) {
 	withFences(t, 5, func(t *testing.T, c *simulate.Cluster) {
 		must(t, c.Nodes[0].Crash())
