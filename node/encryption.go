@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"path/filepath"
 
@@ -43,10 +44,7 @@ func (n *Node) configureEncryption(cfg *mootnet.Config, r *replica) {
 		if err != nil {
 			return nil, err
 		}
-		live := map[string]bool{}
-		for _, m := range r.agent.Members() {
-			live[m.Name] = m.State == gossip.StateAlive
-		}
+		live := answering(r.agent.Members())
 		out := make([]mootnet.Member, 0, len(list))
 		for _, m := range list {
 			other := mootnet.Member{Name: m.Name, Machine: m.Machine, Port: m.Address, Alive: live[m.Name]}
@@ -57,6 +55,34 @@ func (n *Node) configureEncryption(cfg *mootnet.Config, r *replica) {
 			out = append(out, other)
 		}
 		return out, nil
+	}
+}
+
+// answering returns the members whose machines answer this node.
+func answering(members []gossip.Member) map[string]bool {
+	names := map[string]bool{}
+	for _, m := range members {
+		if m.State == gossip.StateAlive || m.Reachable {
+			names[m.Name] = true
+		}
+	}
+	return names
+}
+
+// watchAnswering calls changed when a machine stops or starts answering, until ctx ends.
+func watchAnswering(ctx context.Context, agent *gossip.Agent, changed func()) error {
+	members, cancel := agent.Subscribe()
+	defer cancel()
+	for before := answering(agent.Members()); ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-members:
+		}
+		if now := answering(agent.Members()); !maps.Equal(now, before) {
+			before = now
+			changed()
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/join"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/pki"
@@ -43,7 +44,7 @@ func (n *Node) networkComponent(keys *pki.Bundle, r *replica, m *membership) (co
 		return replacePodCIDRs(ctx, r.db, n.cfg.NodeName, from, to)
 	}
 	n.configureEncryption(&cfg, r)
-	changed := make(chan struct{}, 1)
+	changed := wake.New()
 	cfg.MembersChanged = changed
 	agent, err := mootnet.New(cfg)
 	if err != nil {
@@ -52,14 +53,8 @@ func (n *Node) networkComponent(keys *pki.Bundle, r *replica, m *membership) (co
 	gateways := make(chan []netip.Addr, 1)
 	return component{name: networkName, stopWithin: quickStop, run: orReady(n.apiOnly, func(ctx context.Context, ready func()) error {
 		group, ctx := errgroup.WithContext(ctx)
-		group.Go(func() error {
-			return watchKeys(ctx, r.db, join.Members(), func() {
-				select {
-				case changed <- struct{}{}:
-				default: // a notification is already pending
-				}
-			})
-		})
+		group.Go(func() error { return watchKeys(ctx, r.db, join.Members(), changed.Fire) })
+		group.Go(func() error { return watchAnswering(ctx, r.agent, changed.Fire) })
 		group.Go(func() error {
 			return agent.Run(ctx, func(net mootnet.Network) {
 				select {

@@ -295,7 +295,7 @@ func (a *Agent) encrypt(ctx context.Context, nodes []peer) (map[string]protectio
 	return protects, err
 }
 
-// followMembers calls poke when members join, leave or change their keys.
+// followMembers calls poke when members join, leave, return or change their keys.
 func (a *Agent) followMembers(ctx context.Context, poke func()) error {
 	for {
 		select {

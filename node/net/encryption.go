@@ -53,7 +53,7 @@ type Member struct {
 	Key      string         // public key; empty if the member does not encrypt
 	Endpoint netip.AddrPort // where it receives encrypted packets
 	Port     netip.AddrPort // where it accepts connections from members; closed to pods
-	Alive    bool
+	Alive    bool           // its machine answers
 
 	NodeTraffic bool // it accepts and opens encrypted connections between nodes' own addresses
 }

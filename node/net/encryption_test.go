@@ -56,7 +56,7 @@ func (s *segments) members(context.Context) ([]Member, error) {
 		if err != nil {
 			return nil, err
 		}
-		m := Member{Name: p.name, Machine: a.cfg.KeyDir, Endpoint: netip.AddrPortFrom(p.addrs[0], DefaultEncryptionPort), Alive: true, NodeTraffic: p.name != s.upgraded}
+		m := Member{Name: p.name, Machine: a.cfg.KeyDir, Endpoint: netip.AddrPortFrom(p.addrs[0], DefaultEncryptionPort), Alive: !s.silent, NodeTraffic: p.name != s.upgraded}
 		if a.cfg.encrypts() {
 			m.Key = key.PublicKey().String()
 		}
@@ -209,6 +209,9 @@ func TestPodsAreReachedWhereThePortIsClosed(t *testing.T) {
 	if w := s.nodes["n1"].warnings["encryption"]; len(w) != 2 || !strings.Contains(w[0], "UDP 10.2.0.2:7444") {
 		t.Errorf("warnings: %q", w)
 	}
+	s.silent = true // so that the peers are added again
+	s.connect()
+	s.silent = false
 	closed(false)
 	s.settle(encrypted)
 	s.all("port open")

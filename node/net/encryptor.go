@@ -172,7 +172,7 @@ func (e *encryptor) peers(members []Member, nodes []peer, assigned []assignment)
 		if !ok || m.Name == e.cfg.NodeName {
 			continue
 		}
-		p := wireguard.Peer{Key: key, Endpoint: m.Endpoint}
+		p := wireguard.Peer{Key: key, Endpoint: m.Endpoint, Silent: !m.Alive}
 		for _, n := range nodes {
 			if n.name != m.Name {
 				continue

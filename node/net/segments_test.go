@@ -33,6 +33,7 @@ type segments struct {
 
 	hampered bool   // not all nodes can encrypt
 	upgraded string // a node that encrypts only between pods
+	silent   bool   // no member counts as alive
 }
 
 func newSegments(t testing.TB, mode Mode) *segments {

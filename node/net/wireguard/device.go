@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -33,7 +32,7 @@ type Device struct {
 	Program string // binary that runs WireGuard if the kernel lacks it
 	LogFile string // log file of that binary
 
-	announced map[Key]netip.AddrPort // the addresses that the peers last announced
+	synced map[Key]Peer // as of the last Sync
 }
 
 // ErrUnsupported means that WireGuard works neither in the kernel nor in user space.

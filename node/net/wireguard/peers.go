@@ -29,6 +29,7 @@ type Peer struct {
 	Key      Key
 	Endpoint netip.AddrPort
 	Networks []netip.Prefix // networks routed to this peer
+	Silent   bool           // its machine does not answer
 }
 
 // Contact maps each peer's key to the time of its last handshake.
@@ -52,7 +53,7 @@ func (d *Device) Sync(key Key, port int, peers []Peer) (Contact, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read settings of %s: %w", d.Name, err)
 	}
-	cfg := wgtypes.Config{Peers: d.changes(have.Peers, peers, time.Now())}
+	cfg := wgtypes.Config{Peers: d.changes(key.PublicKey(), have.Peers, peers, time.Now())}
 	if have.PrivateKey != key {
 		cfg.PrivateKey = &key
 	}
@@ -68,9 +69,9 @@ func (d *Device) Sync(key Key, port int, peers []Peer) (Contact, error) {
 			return nil, fmt.Errorf("set up %s at UDP port %d: %w", d.Name, port, err)
 		}
 	}
-	d.announced = map[Key]netip.AddrPort{}
+	d.synced = map[Key]Peer{}
 	for _, p := range peers {
-		d.announced[p.Key] = p.Endpoint
+		d.synced[p.Key] = p
 	}
 	return contactOf(have), nil
 }
@@ -119,7 +120,7 @@ func (d *Device) SetKey(key Key) error {
 
 // changes returns the updates that turn the current peers into the wanted ones. Removals come last,
 // so that a new key takes over the networks of the old one and every packet has a peer.
-func (d *Device) changes(have []wgtypes.Peer, want []Peer, now time.Time) []wgtypes.PeerConfig {
+func (d *Device) changes(own Key, have []wgtypes.Peer, want []Peer, now time.Time) []wgtypes.PeerConfig {
 	missing := map[Key]Peer{}
 	for _, p := range want {
 		missing[p.Key] = p
@@ -129,6 +130,10 @@ func (d *Device) changes(have []wgtypes.Peer, want []Peer, now time.Time) []wgty
 		w, wanted := missing[h.PublicKey]
 		if !wanted {
 			removals = append(removals, wgtypes.PeerConfig{PublicKey: h.PublicKey, Remove: true})
+			continue
+		}
+		if d.needsHandshake(own, h, w, now) {
+			out = append(out, wgtypes.PeerConfig{PublicKey: h.PublicKey, Remove: true}) // and added again below
 			continue
 		}
 		delete(missing, h.PublicKey)
@@ -156,14 +161,22 @@ func (d *Device) changes(have []wgtypes.Peer, want []Peer, now time.Time) []wgty
 	return append(out, removals...)
 }
 
+// needsHandshake reports whether a peer is back after its session has expired. WireGuard retries only
+// every five seconds, but contacts a new peer at once. Two handshakes that cross both fail, so the
+// side with the lower key starts.
+func (d *Device) needsHandshake(own Key, have wgtypes.Peer, want Peer, now time.Time) bool {
+	returned := d.synced[want.Key].Silent && !want.Silent
+	return returned && now.Sub(have.LastHandshakeTime) >= silence && bytes.Compare(own[:], want.Key[:]) < 0
+}
+
 // moved reports whether to reset a peer's endpoint to its announced address. While the peer
 // answers, the source address of its packets is better: it may be a NAT router's, for example.
 func (d *Device) moved(have wgtypes.Peer, want Peer, now time.Time) bool {
 	if have.Endpoint != nil && unmapped(have.Endpoint.AddrPort()) == want.Endpoint {
 		return false
 	}
-	before, known := d.announced[want.Key]
-	return known && before != want.Endpoint || now.Sub(have.LastHandshakeTime) > silence
+	before, known := d.synced[want.Key]
+	return known && before.Endpoint != want.Endpoint || now.Sub(have.LastHandshakeTime) > silence
 }
 
 func unmapped(a netip.AddrPort) netip.AddrPort { return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()) }
