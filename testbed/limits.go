@@ -29,6 +29,8 @@ const (
 	maxV2Weight = 10_000
 	minMilliCPU = 10      // the kernel's smallest quota
 	cpuPeriod   = 100_000 // microseconds; the kernel's default
+	// daemonWeight is CPUWeight of the systemd unit, as a multiple of the default.
+	daemonWeight = 2
 )
 
 func (l Limits) valid() error {
@@ -47,9 +49,14 @@ func (l Limits) valid() error {
 // apply sets the limits on a node's cgroup, and the weight on the cluster's.
 func (l Limits) apply(id, node string) error {
 	quota, weight := int64(l.MilliCPU)*cpuPeriod/1000, int64(l.Weight)
+	daemon := int64(0)
+	if quota > 0 {
+		daemon = daemonWeight
+	}
 	return errors.Join(
 		setLimit(id, node, setting{"memory.limit_in_bytes", l.Memory}, setting{"memory.max", l.Memory}),
 		setLimit(id, node, setting{"cpu.cfs_quota_us", quota}, setting{"cpu.max", quota}),
+		setLimit(id, filepath.Join(node, leafMoot), setting{"cpu.shares", 1024 * daemon}, setting{"cpu.weight", 100 * daemon}),
 		setLimit(id, "", setting{"cpu.shares", 1024 * weight}, setting{"cpu.weight", min(100*weight, maxV2Weight)}))
 }
 

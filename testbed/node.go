@@ -38,9 +38,6 @@ func (c *Cluster) boot(ctx context.Context, s *state, n *nodeState) error {
 	if err := createCgroups(s.ID, n.Name); err != nil {
 		return fmt.Errorf("boot %s: %w", n.Name, err)
 	}
-	if err := s.Limits.apply(s.ID, n.Name); err != nil {
-		return fmt.Errorf("boot %s: %w", n.Name, err)
-	}
 	in, out, err := c.spawnInit(s, n, dir)
 	if err != nil {
 		return fmt.Errorf("boot %s: %w", n.Name, err)
@@ -65,6 +62,9 @@ func (c *Cluster) boot(ctx context.Context, s *state, n *nodeState) error {
 				return fmt.Errorf("boot %s: %w", n.Name, err)
 			}
 		}
+	}
+	if err := s.Limits.apply(s.ID, n.Name); err != nil {
+		return fmt.Errorf("boot %s: %w", n.Name, err)
 	}
 	if err := c.plug(n.Name, n.Addr, s.Subnet, n.Init.PID, n.Link); err != nil {
 		return fmt.Errorf("boot %s: %w", n.Name, err)
