@@ -67,8 +67,9 @@ func (s *Store) Tail(ctx context.Context, have crdt.Vector) (*Tail, error) {
 // adopts. That peer does not need this replica's forgotten deletes, because its merged state
 // decides what is deleted.
 //
-// The stream starts with a snapshot. If it replayed the history, the peer's watchers would act on
-// states that are long past: its scheduler would bind a pod that already runs here, for example.
+// A frame has only the last of an origin's successive writes to a key, in the place of the first.
+// Otherwise the peer's watchers would act on states that are long past: its scheduler would bind a
+// pod that already runs here, for example.
 func (s *Store) TailToMerge(ctx context.Context, have crdt.Vector) (*Tail, error) {
 	return s.tail(ctx, have, true)
 }
@@ -215,7 +216,6 @@ func (t *Tail) sync(v *view) error {
 	switch {
 	case t.next > 0 && t.next >= v.floor:
 		return nil
-	case t.merged && !t.have.Includes(v.included.vector()):
 	case t.have.Includes(v.compacted):
 		t.sent.Join(v.compacted)
 		t.next = max(t.next, 1)
@@ -292,6 +292,13 @@ type historyChunk struct {
 	delay    time.Duration // how long the chunk may be delayed
 }
 
+// supersedes reports whether a peer that merges needs only the later of two versions of a key.
+// Deletes keep their place, after the changes that prepared them. Another origin's write stays,
+// because it may have been acknowledged even if the later one is stale; see [Store.ApplyStale].
+func supersedes(later, earlier *version) bool {
+	return later.dot.Origin == earlier.dot.Origin && !later.deleted && !earlier.deleted && !later.joined && !earlier.joined
+}
+
 // scan finds the changes that the peer lacks, up to the limits of a frame.
 func (t *Tail) scan(v *view) historyChunk {
 	p := historyChunk{rev: v.rev, added: crdt.Vector{}}
@@ -299,6 +306,10 @@ func (t *Tail) scan(v *view) historyChunk {
 		p.versions = v.orphans()
 	}
 	size := 0
+	var last map[*item]int // a key's last entry in p.versions
+	if t.merged {
+		last = map[*item]int{}
+	}
 	for _, e := range v.since(t.next) {
 		if !e.replicated {
 			p.rev = e.rev
@@ -325,6 +336,14 @@ func (t *Tail) scan(v *view) historyChunk {
 			p.added.Note(e.dot)
 		}
 		ver := &it.versions[i]
+		if at, ok := last[it]; ok && supersedes(ver, p.versions[at]) {
+			size += int(ver.size) - int(p.versions[at].size)
+			p.versions[at] = ver
+			continue
+		}
+		if t.merged {
+			last[it] = len(p.versions)
+		}
 		delay := time.Duration(0)
 		if t.Delay != nil {
 			delay = t.Delay(e.dot.Origin)

@@ -106,39 +106,37 @@ func TestTailResumes(t *testing.T) {
 	}
 }
 
-// The other side of a partition gets only the newest state of each key, and then every new change.
 func TestMergeSkipsPastStates(t *testing.T) {
-	a, b := pair(t, nil)
-	for _, state := range []string{"pending", "bound", "ready"} {
-		put(t, a.s, "/registry/pods/substitute", state)
-		put(t, a.s, "/registry/pods/passing", state)
+	c := newCluster(t, 1, 3, nil)
+	sender, peer, third := c.replicas[0], c.replicas[1], c.replicas[2]
+	put(t, third.s, "/registry/pods/shared", "by another")
+	for sender.pull(third) {
+		sender.drain()
 	}
-	del(t, a.s, "/registry/pods/passing")
-	tail, err := a.s.TailToMerge(t.Context(), b.s.Vector())
+	for _, state := range []string{"pending", "bound", "ready"} {
+		put(t, sender.s, "/registry/pods/substitute", state)
+		put(t, sender.s, "/registry/pods/shared", "also "+state)
+	}
+	del(t, sender.s, "/registry/pods/substitute")
+	put(t, sender.s, "/registry/pods/substitute", "new")
+	tail, err := sender.s.TailToMerge(t.Context(), peer.s.Vector())
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer tail.Close()
-	merge := func() (values []string) {
-		f, err := tail.Next(t.Context())
-		if err == nil {
-			err = b.s.Apply(t.Context(), onWire(t, f.Records), f.Vector)
-		}
-		if err != nil || !b.s.Vector().Includes(a.s.Vector()) {
-			t.Fatalf("incomplete after %+v: %v", f, err)
-		}
-		for _, r := range f.Records {
-			values = append(values, string(r.Value))
-		}
-		return values
+	f, err := tail.Next(t.Context())
+	if err == nil {
+		err = peer.s.Apply(t.Context(), onWire(t, f.Records), f.Vector)
 	}
-	if got := merge(); !slices.Equal(got, []string{"ready", ""}) {
-		t.Errorf("merged %q, want the last state and a delete", got)
+	if err != nil || !peer.s.Vector().Includes(sender.s.Vector()) {
+		t.Fatalf("incomplete after %+v: %v", f, err)
 	}
-	put(t, a.s, "/registry/pods/substitute", "ending")
-	put(t, a.s, "/registry/pods/substitute", "ended")
-	if got := merge(); !slices.Equal(got, []string{"ending", "ended"}) {
-		t.Errorf("then merged %q", got)
+	var got []string
+	for _, r := range f.Records {
+		got = append(got, string(r.Value))
+	}
+	if want := []string{"by another", "ready", "also ready", "", "new"}; !slices.Equal(got, want) {
+		t.Errorf("merged %q, want %q", got, want)
 	}
 }
 
