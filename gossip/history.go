@@ -75,6 +75,9 @@ func (a *Agent) dialHistory(ctx context.Context, name string) (net.Conn, error) 
 // Upstream is [history.History.Upstream]. It needs [Config.Shared].
 func (a *Agent) Upstream() (name string, changed <-chan struct{}) { return a.history.Upstream() }
 
+// MergesFrom is [history.History.MergesFrom]. It needs [Config.Shared].
+func (a *Agent) MergesFrom(name string) bool { return a.history.MergesFrom(name) }
+
 // countAsYoungest resets this node's start time, which makes it the last candidate for leader. It
 // is called when the others have continued without this node.
 func (a *Agent) countAsYoungest() {

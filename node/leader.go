@@ -141,18 +141,19 @@ func (n *Node) termConfig(keys *pki.Bundle, exits *sched.Exits, agent *gossip.Ag
 	cfg.ControllerArgs, cfg.SchedulerArgs = n.cfg.ControllerArgs, n.cfg.SchedulerArgs
 	cfg.Node, cfg.RebalanceAfter = n.cfg.NodeName, n.cfg.RebalanceAfter
 	cfg.APIServers = func() []netip.AddrPort { return apiServers(agent.Members()) }
-	cfg.Nodes = func() []sched.NodeHealth { return healthOf(agent.Members()) }
+	cfg.Nodes = func() []sched.NodeHealth { return healthOf(agent) }
 	cfg.Report = func(r sched.Report) { n.board.update(func(s *Status) { s.Leading = &r }) }
 	return cfg
 }
 
 // healthOf converts the members' gossip state into node health for the controllers.
-func healthOf(members []gossip.Member) []sched.NodeHealth {
+func healthOf(agent *gossip.Agent) []sched.NodeHealth {
+	members := agent.Members()
 	out := make([]sched.NodeHealth, 0, len(members))
 	for _, m := range members {
 		out = append(out, sched.NodeHealth{
 			Name: m.Name, State: sched.NodeState(m.State), Since: m.Since, Until: m.Until, Silent: m.Silent,
-			StartTime: uint64(m.StartTime), Unheard: m.Unheard, KubeletDown: m.NoPods,
+			StartTime: uint64(m.StartTime), Unheard: m.Unheard, KubeletDown: m.NoPods, Merging: !m.Self && agent.MergesFrom(m.Name),
 		})
 	}
 	return out

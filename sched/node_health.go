@@ -31,6 +31,9 @@ type NodeHealth struct {
 	// may be starting too, so it gets extra time.
 	Unheard bool
 
+	// Merging is set if the member does not copy this leader's history, so its API may be behind.
+	Merging bool
+
 	// KubeletDown is set if the member is alive but its kubelet is not running. Its Node is marked
 	// as lost after Config.NodeGrace.
 	KubeletDown bool

@@ -28,6 +28,8 @@ import (
 const (
 	// withdrawWithin is how long all nodes take to notice that a pod is not ready.
 	withdrawWithin = time.Second
+	// mergeWithin limits the wait for members that flap, or never follow this leader directly.
+	mergeWithin = time.Minute
 	// deleteAttempts lasts about as long as upstream waits for a deletion before it asks again.
 	deleteAttempts = 9
 )
@@ -132,20 +134,15 @@ func (r replicaRules) endSubstitute(ctx context.Context, pod *corev1.Pod, remove
 		}
 	}
 	wasSpare, asked := r.isSpare(pod), time.Now()
-	var settles time.Duration
-	for _, m := range r.members() {
-		if m.State == NodeAlive {
-			settles = max(settles, time.Until(m.Since.Add(r.settle)))
+	for until := asked; ; {
+		until = later(until, r.caughtUpAt(time.Now()))
+		hasOriginal := slices.ContainsFunc(r.siblings(pod), func(p *corev1.Pod) bool { return !isSubstitute(p) })
+		isNeeded := wasSpare && hasOriginal && !r.isSpare(pod) // its node is lost again
+		if !isNeeded && (!time.Now().Before(until) || time.Since(asked) > mergeWithin) {
+			break
 		}
-	}
-	if !wait(min(settles, r.settle)) {
-		return
-	}
-	// The node of the other replicas may be lost again. The controller decides anew when it has
-	// given up on this deletion.
-	for wasSpare && !r.isSpare(pod) && len(r.siblings(pod)) > 1 {
-		if !wait(withdrawWithin) || time.Since(asked) > controller.ExpectationsTimeout {
-			return
+		if !wait(withdrawWithin/2) || time.Since(asked) > controller.ExpectationsTimeout {
+			return // the controller decides anew at the owner's next change
 		}
 	}
 	unready := patch{Metadata: patchMeta{UID: pod.UID}, Status: &patchStat{Conditions: []patchCondition{{
@@ -167,14 +164,30 @@ func (r replicaRules) endSubstitute(ctx context.Context, pod *corev1.Pod, remove
 	}
 }
 
-// isSpare reports whether the pod's owner has another ready pod on a node that is alive.
+// caughtUpAt returns the earliest time at which the members that have returned know the endpoints.
+// Their watches start over when they have copied the leader's history.
+func (r replicaRules) caughtUpAt(now time.Time) (at time.Time) {
+	for _, m := range r.members() {
+		if m.State != NodeAlive {
+			continue
+		}
+		at = later(at, m.Since.Add(r.settle))
+		if m.Merging && now.Sub(m.Since) < mergeWithin {
+			at = later(at, now.Add(r.settle/2))
+		}
+	}
+	return at
+}
+
+// isSpare reports whether the pod's owner has a ready pod on a node that is alive. Substitutes do
+// not count, because they may all be about to end.
 func (r replicaRules) isSpare(pod *corev1.Pod) bool {
 	alive := map[string]bool{}
 	for _, m := range r.members() {
 		alive[m.Name] = m.State == NodeAlive
 	}
 	return slices.ContainsFunc(r.siblings(pod), func(p *corev1.Pod) bool {
-		return p.UID != pod.UID && alive[p.Spec.NodeName] && podReady(p).Status == corev1.ConditionTrue
+		return !isSubstitute(p) && alive[p.Spec.NodeName] && podReady(p).Status == corev1.ConditionTrue
 	})
 }
 
