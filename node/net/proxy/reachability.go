@@ -25,8 +25,11 @@ const (
 )
 
 const (
-	mergeWithin = 10 * time.Second // after a node has returned
-	holdFor     = 5 * time.Second  // for the leader to repair a merged slice
+	// After a suspect or a dead node has returned, slices from the other side may still arrive. A slow
+	// machine needs most of this time to copy the leader's history and to list the slices again.
+	suspectMergesWithin = 10 * time.Second
+	deadMergesWithin    = 30 * time.Second
+	holdFor             = 5 * time.Second // for the leader to repair a merged slice
 )
 
 // reachabilityFilter is a proxy.Provider that removes the pods of unreachable nodes from Services
@@ -42,7 +45,8 @@ const (
 // connections to a dead node are closed once the Service has other endpoints.
 //
 // When a partition heals, the other side's slices arrive, in which this side's pods are not ready.
-// So around a partition the filter holds on to a Service's last endpoints for up to [holdFor].
+// So around a partition the filter holds on to a Service's last endpoints: for [holdFor], or until
+// the merge must be over.
 type reachabilityFilter struct {
 	proxy.Provider
 	// lost receives the endpoints whose connections must end. It is called after the provider was
@@ -53,7 +57,7 @@ type reachabilityFilter struct {
 	mu          sync.Mutex
 	unreachable map[string]Reachability // by node
 	cutOff      int                     // nodes that are suspect or dead
-	returned    time.Time               // when one of them last came back
+	merged      time.Time               // when the merges with those that came back are over
 	groups      map[groupKey]*sliceGroup
 }
 
@@ -122,8 +126,12 @@ func (w *reachabilityFilter) setUnreachable(now map[string]Reachability) {
 		}
 	}
 	for node, r := range before {
-		if r >= Suspect && now[node] < Suspect {
-			w.returned = time.Now()
+		if r < Suspect || now[node] >= r {
+			continue
+		}
+		within := map[Reachability]time.Duration{Suspect: suspectMergesWithin, Dead: deadMergesWithin}[r]
+		if over := time.Now().Add(within); over.After(w.merged) {
+			w.merged = over
 		}
 	}
 	for _, g := range w.groups {
@@ -206,7 +214,7 @@ func (w *reachabilityFilter) take(s *discoveryv1.EndpointSlice) {
 
 // updateLocked starts or ends a hold, and forwards the group.
 func (w *reachabilityFilter) updateLocked(g *sliceGroup) {
-	partitioned := w.cutOff > 0 || time.Since(w.returned) < mergeWithin
+	partitioned := w.cutOff > 0 || time.Now().Before(w.merged)
 	if best, found := w.bestLocked(g, ready); found && best == 0 {
 		g.endHold()
 	} else if partitioned && g.held == nil {
@@ -225,10 +233,16 @@ func (w *reachabilityFilter) holdLocked(g *sliceGroup) {
 		return
 	}
 	var release *time.Timer
+	extended := false // only once, or a flapping node would hold the endpoints forever
 	release = time.AfterFunc(holdFor, func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if g.release == release {
+		switch left := time.Until(w.merged); {
+		case g.release != release:
+		case left > 0 && !extended:
+			extended = true
+			release.Reset(left)
+		default:
 			g.endHold()
 			w.forwardLocked(g)
 		}
