@@ -27,7 +27,7 @@ const (
 	retry       = time.Second      // delay after a failed sync
 	expireEvery = 30 * time.Second // interval at which finished external connections are deleted
 	// Local clients use other nodes' DNS and API when heartbeatLasts has passed since the last
-	// heartbeat. That is harmless if this daemon was only slow.
+	// heartbeat.
 	heartbeatEvery = 200 * time.Millisecond
 	heartbeatLasts = 500 * time.Millisecond
 )

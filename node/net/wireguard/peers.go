@@ -53,7 +53,13 @@ func (d *Device) Sync(key Key, port int, peers []Peer) (Contact, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read settings of %s: %w", d.Name, err)
 	}
-	cfg := wgtypes.Config{Peers: d.changes(key.PublicKey(), have.Peers, peers, time.Now())}
+	kept, expired := d.withoutExpired(key.PublicKey(), have.Peers, peers, time.Now())
+	if len(expired) > 0 { // wgctrl cannot remove and add the same peer in one large call
+		if err := client.ConfigureDevice(d.Name, wgtypes.Config{Peers: expired}); err != nil {
+			return nil, fmt.Errorf("remove expired peers of %s: %w", d.Name, err)
+		}
+	}
+	cfg := wgtypes.Config{Peers: d.changes(kept, peers, time.Now())}
 	if have.PrivateKey != key {
 		cfg.PrivateKey = &key
 	}
@@ -120,7 +126,7 @@ func (d *Device) SetKey(key Key) error {
 
 // changes returns the updates that turn the current peers into the wanted ones. Removals come last,
 // so that a new key takes over the networks of the old one and every packet has a peer.
-func (d *Device) changes(own Key, have []wgtypes.Peer, want []Peer, now time.Time) []wgtypes.PeerConfig {
+func (d *Device) changes(have []wgtypes.Peer, want []Peer, now time.Time) []wgtypes.PeerConfig {
 	missing := map[Key]Peer{}
 	for _, p := range want {
 		missing[p.Key] = p
@@ -130,10 +136,6 @@ func (d *Device) changes(own Key, have []wgtypes.Peer, want []Peer, now time.Tim
 		w, wanted := missing[h.PublicKey]
 		if !wanted {
 			removals = append(removals, wgtypes.PeerConfig{PublicKey: h.PublicKey, Remove: true})
-			continue
-		}
-		if d.needsHandshake(own, h, w, now) {
-			out = append(out, wgtypes.PeerConfig{PublicKey: h.PublicKey, Remove: true}) // and added again below
 			continue
 		}
 		delete(missing, h.PublicKey)
@@ -161,12 +163,22 @@ func (d *Device) changes(own Key, have []wgtypes.Peer, want []Peer, now time.Tim
 	return append(out, removals...)
 }
 
-// needsHandshake reports whether a peer is back after its session has expired. WireGuard retries only
-// every five seconds, but contacts a new peer at once. Two handshakes that cross both fail, so the
-// side with the lower key starts.
-func (d *Device) needsHandshake(own Key, have wgtypes.Peer, want Peer, now time.Time) bool {
-	returned := d.synced[want.Key].Silent && !want.Silent
-	return returned && now.Sub(have.LastHandshakeTime) >= silence && bytes.Compare(own[:], want.Key[:]) < 0
+// withoutExpired splits off the peers that are back after their session has expired, so that they are
+// added again. WireGuard retries a handshake only every five seconds, but contacts a new peer at once.
+// Two handshakes that cross both fail, so the side with the lower key does this.
+func (d *Device) withoutExpired(own Key, have []wgtypes.Peer, want []Peer, now time.Time) (kept []wgtypes.Peer, removals []wgtypes.PeerConfig) {
+	returned := map[Key]bool{}
+	for _, p := range want {
+		returned[p.Key] = d.synced[p.Key].Silent && !p.Silent
+	}
+	for _, h := range have {
+		if returned[h.PublicKey] && now.Sub(h.LastHandshakeTime) >= silence && bytes.Compare(own[:], h.PublicKey[:]) < 0 {
+			removals = append(removals, wgtypes.PeerConfig{PublicKey: h.PublicKey, Remove: true})
+		} else {
+			kept = append(kept, h)
+		}
+	}
+	return kept, removals
 }
 
 // moved reports whether to reset a peer's endpoint to its announced address. While the peer

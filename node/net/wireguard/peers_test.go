@@ -1,8 +1,6 @@
 package wireguard
 
 import (
-	"net"
-	"net/netip"
 	"testing"
 	"time"
 
@@ -23,15 +21,12 @@ func TestReturnedPeerIsAddedAgainOnlyWithoutASession(t *testing.T) {
 		"still silent":             {own: lower, wasSilent: true, isSilent: true, handshake: silence},
 		"only its port is blocked": {own: lower, handshake: silence},
 	} {
-		want := Peer{Key: Key{2}, Endpoint: netip.MustParseAddrPort("192.0.2.2:7444"), Silent: c.isSilent}
-		have := wgtypes.Peer{
-			PublicKey: want.Key, Endpoint: net.UDPAddrFromAddrPort(want.Endpoint),
-			PersistentKeepaliveInterval: keepalive, LastHandshakeTime: now.Add(-c.handshake),
-		}
-		d := Device{synced: map[Key]Peer{want.Key: {Endpoint: want.Endpoint, Silent: c.wasSilent}}}
-		got := d.changes(c.own, []wgtypes.Peer{have}, []Peer{want}, now)
-		if again := len(got) == 2 && got[0].Remove && got[1].Endpoint != nil; again != c.again || !again && len(got) > 0 {
-			t.Errorf("%s: %+v", name, got)
+		key := Key{2}
+		d := Device{synced: map[Key]Peer{key: {Silent: c.wasSilent}}}
+		have := []wgtypes.Peer{{PublicKey: key, LastHandshakeTime: now.Add(-c.handshake)}}
+		kept, removals := d.withoutExpired(c.own, have, []Peer{{Key: key, Silent: c.isSilent}}, now)
+		if len(kept)+len(removals) != 1 || (len(removals) == 1) != c.again {
+			t.Errorf("%s: keeps %d, removes %d", name, len(kept), len(removals))
 		}
 	}
 }
