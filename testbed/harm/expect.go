@@ -72,7 +72,7 @@ func (c Cell) losesLease(r Role) bool {
 	switch {
 	case c.lasts < runLease || c.off(r):
 		return false
-	case c.fault == cut, c.fault == stall && len(c.victims) == c.nodes:
+	case c.fault == cut, c.fault == stall && len(c.victims) == c.nodes, c.fault == kill && c.lasts > endpointsKept+podsKept:
 		return c.hits(r)
 	}
 	// Of two nodes, the leader decides the tie.

@@ -66,7 +66,8 @@ func TestJudge(t *testing.T) {
 		{"which keeps its own pods", "cut-follower-20", outcomes{"replicated": {Restarts: 3}}, nil, "replicated: 3 containers", ""},
 		{"a short cut freezes nothing", "cut-follower-3", outcomes{"job": outage(Follower, 3)}, nil, "job: outage", ""},
 		{"nor does a stalled daemon", "stall-follower-25", outcomes{"nas": outage(Follower, 15)}, nil, "nas: outage", ""},
-		{"nor a cut elsewhere", "cut-empty-20", outcomes{"nas": outage(Follower, 15)}, nil, "nas: outage", ""},
+		{"until its pods are replaced", "kill-follower-400", outcomes{"nas": outage(Follower, 60)}, nil, "", Frozen},
+		{"a cut elsewhere freezes nothing", "cut-empty-20", outcomes{"nas": outage(Follower, 15)}, nil, "nas: outage", ""},
 		{"the follower of two needs the leader", "two-crash-leader-60", outcomes{"nas": down(Follower)}, nil, "", Frozen},
 		{"a pinned pod does not", "two-crash-leader-60", outcomes{"database": down(Follower)}, nil, "database: did not answer", ""},
 
