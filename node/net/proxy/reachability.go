@@ -46,7 +46,8 @@ const (
 //
 // When a partition heals, the other side's slices arrive, in which this side's pods are not ready.
 // So around a partition the filter holds on to a Service's last endpoints: for [holdFor], or until
-// the merge must be over.
+// the merge must be over. The same goes for the pods of a machine that answers again, before the
+// leader has marked them as ready.
 type reachabilityFilter struct {
 	proxy.Provider
 	// lost receives the endpoints whose connections must end. It is called after the provider was
@@ -71,6 +72,7 @@ type sliceGroup struct {
 	slices    map[string]*trackedSlice
 	nodeLocal bool
 	doomed    map[string][]lostEndpoint // by dead node: endpoints whose connections are still open
+	served    map[string][]string       // by dead node: addresses that were ready when it died
 	held      map[string]bool           // addresses that count as ready until release fires
 	release   *time.Timer
 }
@@ -144,12 +146,29 @@ func (w *reachabilityFilter) setUnreachable(now map[string]Reachability) {
 			}
 			if concerned = true; g.of(now[node]) == Dead {
 				g.doomed[node] = append(g.doomed[node], addresses(s, e, false)...)
+				if ready(e) {
+					g.served[node] = append(g.served[node], e.Addresses...)
+				}
 			}
 		}
-		if concerned {
-			w.updateLocked(g)
+		if revived := g.takeRevived(now); concerned {
+			w.updateLocked(g, revived...)
 		}
 	}
+}
+
+// takeRevived returns the addresses that were ready on nodes that seemed dead, but have not rebooted.
+// After a reboot they may belong to other pods.
+func (g *sliceGroup) takeRevived(now map[string]Reachability) (revived []string) {
+	for node, addresses := range g.served {
+		if now[node] == Stalled {
+			revived = append(revived, addresses...)
+		}
+		if g.of(now[node]) != Dead {
+			delete(g.served, node)
+		}
+	}
+	return revived
 }
 
 // endpoints returns the endpoints as received, each with its slice.
@@ -201,7 +220,7 @@ func (w *reachabilityFilter) take(s *discoveryv1.EndpointSlice) {
 	key := groupOf(s)
 	g := w.groups[key]
 	if g == nil {
-		g = &sliceGroup{slices: map[string]*trackedSlice{}, doomed: map[string][]lostEndpoint{}, nodeLocal: slices.Contains(w.nodeLocal, key.service)}
+		g = &sliceGroup{slices: map[string]*trackedSlice{}, doomed: map[string][]lostEndpoint{}, served: map[string][]string{}, nodeLocal: slices.Contains(w.nodeLocal, key.service)}
 		w.groups[key] = g
 	}
 	if h := g.slices[s.Name]; h != nil {
@@ -213,19 +232,22 @@ func (w *reachabilityFilter) take(s *discoveryv1.EndpointSlice) {
 }
 
 // updateLocked starts or ends a hold, and forwards the group.
-func (w *reachabilityFilter) updateLocked(g *sliceGroup) {
+func (w *reachabilityFilter) updateLocked(g *sliceGroup, revived ...string) {
 	partitioned := w.cutOff > 0 || time.Now().Before(w.merged)
 	if best, found := w.bestLocked(g, ready); found && best == 0 {
 		g.endHold()
 	} else if partitioned && g.held == nil {
-		w.holdLocked(g)
+		w.holdLocked(g, revived)
 	}
 	w.forwardLocked(g)
 }
 
-// holdLocked holds on to the endpoints that the provider has as ready.
-func (w *reachabilityFilter) holdLocked(g *sliceGroup) {
+// holdLocked holds on to the endpoints that the provider has as ready, and to the revived ones.
+func (w *reachabilityFilter) holdLocked(g *sliceGroup, revived []string) {
 	held := map[string]bool{}
+	for _, addr := range revived {
+		held[addr] = true
+	}
 	for _, h := range g.slices {
 		maps.Copy(held, readyAddresses(h.forwarded))
 	}

@@ -196,6 +196,30 @@ func TestConnectionsToADeadNodeWaitForAnAlternative(t *testing.T) {
 	b.expect("it was replaced", "10.42.2.1", "10.42.1.1")
 }
 
+func TestPodsServeAsSoonAsTheirMachineAnswersAgain(t *testing.T) {
+	for name, c := range map[string]struct {
+		before *discoveryv1.EndpointSlice
+		back   map[string]Reachability
+		want   string
+	}{
+		"the same boot":    {sliceOf("a", "db", "n2"), map[string]Reachability{"n2": Stalled}, "10.42.1.1"},
+		"maybe rebooted":   {sliceOf("a", "db", "n2"), nil, ""},
+		"it was not ready": {notReady(sliceOf("a", "db", "n2")), map[string]Reachability{"n2": Stalled}, ""},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newFilterBed(t)
+			b.take(c.before)
+			b.setUnreachable(map[string]Reachability{"n2": Dead})
+			b.take(notReady(sliceOf("a", "db", "n2")))
+			<-time.After(time.Minute)
+			b.setUnreachable(c.back)
+			b.expect(name, c.want, "")
+			<-time.After(time.Minute)
+			b.expect(name+", and the leader does not agree", "", "")
+		})
+	}
+}
+
 func TestMergeDoesNotEmptyAService(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newFilterBed(t)
