@@ -18,7 +18,7 @@ const (
 
 func (e Exception) describe() string {
 	return map[Exception]string{
-		Frozen:     "a run-once pod that is not pinned is frozen while its side is not primary, and is killed if it was replaced meanwhile",
+		Frozen:     "a run-once pod that is not pinned is frozen while its side is not primary, and is killed if its node was fenced meanwhile",
 		Closed:     "connections to pods on a machine that answers nothing are closed if the Service has other endpoints",
 		Substitute: "a substitute runs beside its original, and later ends gracefully",
 	}[e]
