@@ -51,6 +51,8 @@ type nodeController struct {
 	// When this term first saw each of these states of a node, by node name.
 	kubeletDown, notReady, shuttingDown, fenced firstSeen[string]
 	returned                                    firstSeen[types.UID] // originals whose node is back
+	ending, withdrawn                           firstSeen[types.UID] // ending substitutes, and those among them that are not ready
+	caughtUp                                    time.Time            // when all members that have returned know the endpoints
 	primary                                     bool                 // partition policies are enforced, and this side is primary
 	primarySince                                time.Time            // since when this side may delete pods; zero if it may not
 	// warned has the warnings of this pass, warnedBefore those of the previous pass.
@@ -169,6 +171,7 @@ func (nc *nodeController) reconcile(ctx context.Context, now time.Time) time.Dur
 		}
 	}
 	nc.reconcileSubstitutes(ctx, now, judged)
+	nc.endSubstitutes(ctx, now, members, judged)
 	nc.reconcileVolumes(ctx, judged, lost)
 	dates := []time.Time{nc.replace(ctx, now, replace, judged)}
 	for _, j := range judged {

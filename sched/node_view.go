@@ -28,9 +28,10 @@ const (
 	byMarkedUnready        = "silenced"                     // likewise, but only pods that a leader removed from the endpoints
 	byOwner                = "owner"                        // by the UID of their owner
 	byUnplaced             = "unplaced"                     // unscheduled pods with claims, all under the key unplaced
-	byRole                 = "role"                         // under the keys originals and substitutes
+	byRole                 = "role"                         // under the keys originals, substitutes and endingPods
 	unplaced               = "all"
 	originals, substitutes = "originals", "substitutes"
+	endingPods             = "ending"
 )
 
 // view is the node controller's informer cache of Nodes, pods and volumes. Nodes and pods are

@@ -52,8 +52,7 @@ func (t *term) runFiltered(ctx context.Context, client kubernetes.Interface) err
 		}
 		loops = append(loops, func() { evictor.Run(ctx) })
 	}
-	var running sync.WaitGroup
-	clientFor, err := t.replicaClients(client, taken, pods.Informer(), &running)
+	clientFor, err := t.replicaClients(client, taken, pods.Informer())
 	if err != nil {
 		return err
 	}
@@ -75,6 +74,7 @@ func (t *term) runFiltered(ctx context.Context, client kubernetes.Interface) err
 	}
 	factory.Start(ctx.Done())
 	defer factory.Shutdown()
+	var running sync.WaitGroup
 	defer running.Wait()
 	for _, loop := range loops {
 		running.Go(loop)
@@ -90,8 +90,9 @@ type podFilter struct {
 }
 
 // apply reduces a pod to the fields that these controllers read. An original seems to have failed,
-// so its owner starts another pod and never deletes it. A substitute has the lowest deletion cost.
-// All pods tolerate a node that is not ready for at least as long as in Kubernetes.
+// so its owner starts another pod and never deletes it. A substitute has the lowest deletion cost,
+// and an ending one seems to be terminating. All pods tolerate a node that is not ready for at
+// least as long as in Kubernetes.
 func (f podFilter) apply(o *corev1.Pod) *corev1.Pod {
 	pod := stripPod(o)
 	pod.Labels, pod.OwnerReferences, pod.CreationTimestamp = o.Labels, o.OwnerReferences, o.CreationTimestamp
@@ -111,6 +112,9 @@ func (f podFilter) apply(o *corev1.Pod) *corev1.Pod {
 	}
 	if isSubstituted(pod) {
 		pod.Status.Phase = corev1.PodFailed
+	}
+	if isEnding(pod) && pod.DeletionTimestamp == nil {
+		pod.DeletionTimestamp = &pod.CreationTimestamp
 	}
 	notReady := corev1.Toleration{Key: corev1.TaintNodeNotReady, Operator: corev1.TolerationOpExists}
 	// A pod that must not run twice may be evicted only if its successor waits for it.

@@ -24,6 +24,8 @@ func roleOf(pod *corev1.Pod) []string {
 	switch {
 	case isOver(pod):
 		return nil
+	case isEnding(pod):
+		return []string{endingPods}
 	case isSubstituted(pod):
 		return []string{originals}
 	case isSubstitute(pod):
@@ -82,7 +84,8 @@ func (v *view) factsOf(pod *corev1.Pod) podFacts {
 	}
 	if set := v.replicaSetOf(pod); set != nil {
 		// A Deployment with the strategy Recreate scales the old set to zero, and waits for its pods.
-		facts.bound, facts.blocks = set.bound, set.replicas == 0 || set.overQuota
+		hasEnding := func() bool { return slices.ContainsFunc(v.podsOf(byOwner, string(set.UID)), isEnding) } // it is taken back instead
+		facts.bound, facts.blocks = set.bound, set.replicas == 0 || set.overQuota && !hasEnding()
 		facts.blocks = facts.blocks || isSubstituted(pod) && slices.ContainsFunc(v.podsOf(byOwner, string(set.UID)), isKeptOutOfZone)
 	}
 	return facts
@@ -171,7 +174,7 @@ func (nc *nodeController) staysHiddenFor(original *corev1.Pod, judged map[string
 // withoutOriginal returns those substitutes among one owner's pods that outnumber the originals.
 // It returns none while the owner has surplus pods, because it is about to delete substitutes.
 func withoutOriginal(pods []*corev1.Pod, replicas int) []*corev1.Pod {
-	pods = slices.DeleteFunc(pods, isOver)
+	pods = slices.DeleteFunc(pods, func(pod *corev1.Pod) bool { return isOver(pod) || isEnding(pod) })
 	all := len(pods)
 	pods = slices.DeleteFunc(pods, isSubstituted)
 	if len(pods) > replicas {

@@ -55,6 +55,14 @@ func (c *fakeMembership) set(state sched.NodeState, names ...string) {
 	}
 }
 
+func (c *fakeMembership) setMerging(name string, merging bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	h := c.health[name]
+	h.Merging = merging
+	c.health[name] = h
+}
+
 func (c *fakeMembership) members() (out []sched.NodeHealth) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

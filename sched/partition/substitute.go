@@ -8,6 +8,9 @@ const (
 	// SubstituteFor marks a substitute whose original still exists. A substitute must not push out
 	// other pods.
 	SubstituteFor = "moot.local/substitute-for"
+	// Ending marks a substitute that its owner no longer counts. It serves until all nodes know of
+	// other endpoints, and then the leader deletes it.
+	Ending = "moot.local/substitute-ends"
 	// MovedFrom replaces SubstituteFor when the original is gone. The pod is then an ordinary
 	// replica, but it may be moved again when nodes return.
 	MovedFrom = "moot.local/moved-from"

@@ -68,7 +68,7 @@ func (p *Plugin) Admit(ctx context.Context, a admission.Attributes, _ admission.
 			p.keepReadiness(a.GetUserInfo().GetName(), o, old)
 		case a.GetSubresource() != "":
 		case isUpdate:
-			for _, key := range []string{partition.Inherited, partition.ExclusiveAnnotation, partition.PinnedAnnotation, partition.Substituted} {
+			for _, key := range []string{partition.Inherited, partition.ExclusiveAnnotation, partition.PinnedAnnotation, partition.Substituted, partition.Ending} {
 				annotate(&o.ObjectMeta, key, old.Annotations[key])
 			}
 		default:
@@ -88,7 +88,7 @@ func (p *Plugin) annotateNew(ctx context.Context, pod *core.Pod) {
 	}
 	annotate(&pod.ObjectMeta, partition.Inherited, string(p.inherit(ctx, pod)))
 	annotate(&pod.ObjectMeta, partition.ExclusiveAnnotation, p.exclusive(ctx, pod.Namespace, pod.Spec.NodeName, claims))
-	for _, key := range []string{partition.PinnedAnnotation, partition.Substituted, partition.MovedFrom} {
+	for _, key := range []string{partition.PinnedAnnotation, partition.Substituted, partition.Ending, partition.MovedFrom} {
 		delete(pod.Annotations, key)
 	}
 }
