@@ -3,6 +3,7 @@ package policy
 import (
 	"net/netip"
 
+	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
@@ -16,6 +17,13 @@ type cluster struct {
 	namespaces map[string]labels.Set
 	pods       []pod
 	nodes      []node
+	daemons    []endpoint // the DNS and API servers of all nodes
+}
+
+// endpoint is a port at which a daemon serves pods.
+type endpoint struct {
+	addr     netip.AddrPort
+	protocol corev1.Protocol
 }
 
 // node holds the source addresses of a node's own processes and of the clients that it forwards.
@@ -37,9 +45,6 @@ type kind struct {
 	namespace string
 	labels    labels.Set
 	ports     []namedPort
-	// service marks a kind without pods. Its addresses belong to nodes, and pods may reach them
-	// only at these ports.
-	service bool
 }
 
 type namedPort struct {
@@ -54,7 +59,7 @@ type namedPort struct {
 // rules treat them alike, so the pods of a Deployment share one number, however many there are. n
 // keeps the numbers stable between calls.
 func compile(c cluster, n *numbers) ebpf.Policies {
-	t := newTables(n)
+	t := newTables(n, c.daemons)
 	for _, p := range c.pods {
 		t.kinds[p.kind] = true
 	}

@@ -35,8 +35,9 @@ func (n numbering) of(text string) uint32 {
 // tables collects which ports each rule set allows for each peer.
 type tables struct {
 	*numbers
-	out   ebpf.Policies
-	kinds map[*kind]bool
+	out     ebpf.Policies
+	kinds   map[*kind]bool
+	daemons []endpoint
 
 	stated   map[uint32]bool // rule sets that are already in the fields below
 	everyone column
@@ -56,9 +57,9 @@ type area struct {
 	in   netip.Prefix
 }
 
-func newTables(n *numbers) *tables {
+func newTables(n *numbers, daemons []endpoint) *tables {
 	return &tables{
-		numbers: n, kinds: map[*kind]bool{}, stated: map[uint32]bool{}, everyone: column{}, byKind: map[*kind]column{},
+		numbers: n, daemons: daemons, kinds: map[*kind]bool{}, stated: map[uint32]bool{}, everyone: column{}, byKind: map[*kind]column{},
 		byBlock: map[netip.Prefix][]block{}, edges: map[netip.Prefix]bool{}, known: map[area]uint32{}, allowed: map[uint32]bool{},
 		out: ebpf.Policies{Peers: map[netip.Prefix]uint32{}, Allowed: map[ebpf.RulePeers]uint32{}, Ports: map[uint32][]ebpf.PortRange{}, Pods: map[int]ebpf.Pod{}},
 	}
@@ -95,19 +96,6 @@ type portSet struct {
 
 func (r portSet) with(s portSet) portSet {
 	return portSet{r.everything || s.everything, slices.Concat(r.ranges, s.ranges)}
-}
-
-// at returns the intersection of r and the given ports.
-func (r portSet) at(ports []namedPort) portSet {
-	var out portSet
-	for _, p := range ports {
-		if r.everything || slices.ContainsFunc(r.ranges, func(o ebpf.PortRange) bool {
-			return o.Protocol == p.protocol && o.First <= p.number && p.number <= o.Last
-		}) {
-			out.ranges = append(out.ranges, ebpf.PortRange{Protocol: p.protocol, First: p.number, Last: p.number})
-		}
-	}
-	return out
 }
 
 // merged returns the ranges sorted, with adjacent and overlapping ones joined.
@@ -162,19 +150,32 @@ func (t *tables) rulesOf(policies []parsedPolicy, subject *kind, direction netwo
 	t.stated[rules] = true
 	for _, s := range statements {
 		t.addStatement(rules, s, func(peer *kind) portSet {
-			isService := peer != nil && peer.service
-			switch {
-			case direction == networkingv1.PolicyTypeIngress && isService:
-				return portSet{}
-			case direction == networkingv1.PolicyTypeIngress:
+			if direction == networkingv1.PolicyTypeIngress {
 				return portSetOf(s.ports, subject)
-			case isService:
-				return portSetOf(s.ports, peer).at(peer.ports)
 			}
 			return portSetOf(s.ports, peer)
 		})
 	}
+	if direction == networkingv1.PolicyTypeEgress {
+		t.addDaemons(rules)
+	}
 	return rules
+}
+
+// addDaemons allows the DNS and API of all nodes. A pod can always use those of its own node, and
+// the Service proxy sends it to the others while its daemon restarts or hangs.
+func (t *tables) addDaemons(rules uint32) {
+	for _, d := range t.daemons {
+		ports := portSet{ranges: []ebpf.PortRange{{Protocol: protocolOf(d.protocol), First: d.addr.Port(), Last: d.addr.Port()}}}
+		t.addBlock(netip.PrefixFrom(d.addr.Addr(), d.addr.Addr().BitLen()), block{rules: rules, portSet: ports})
+	}
+}
+
+func (t *tables) addBlock(cidr netip.Prefix, b block) {
+	for _, edge := range append(b.except, cidr) {
+		t.edges[edge], t.lengths[edge.Bits()] = true, true
+	}
+	t.byBlock[cidr] = append(t.byBlock[cidr], b)
 }
 
 // addStatement records which ports a statement allows for which peers. Only pods have named ports.
@@ -202,13 +203,9 @@ func (t *tables) addStatement(rules uint32, s statement, portsForPeer func(*kind
 			ok = ok && is
 			of.except = append(of.except, except)
 		}
-		if !ok {
-			continue // the API server rejects invalid blocks
+		if ok { // the API server rejects invalid blocks
+			t.addBlock(cidr, of)
 		}
-		for _, edge := range append(of.except, cidr) {
-			t.edges[edge], t.lengths[edge.Bits()] = true, true
-		}
-		t.byBlock[cidr] = append(t.byBlock[cidr], of)
 	}
 }
 

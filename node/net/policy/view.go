@@ -35,7 +35,7 @@ type view struct {
 	node       string
 	pods       corelisters.PodLister
 	namespaces corelisters.NamespaceLister
-	names      discoverylisters.EndpointSliceLister // of the cluster's DNS
+	names      discoverylisters.EndpointSliceLister // of the cluster's DNS and API
 	nodes      corelisters.NodeLister
 	stop       func()
 
@@ -48,8 +48,10 @@ type view struct {
 func (a *Agent) newView(ctx context.Context) (*view, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	all := informers.NewSharedInformerFactoryWithOptions(a.client, 0, informers.WithTransform(trim))
-	names := informers.NewSharedInformerFactoryWithOptions(a.client, 0, informers.WithNamespace(metav1.NamespaceSystem), informers.WithTransform(trim),
-		informers.WithTweakListOptions(func(o *metav1.ListOptions) { o.LabelSelector = discoveryv1.LabelServiceName + "=kube-dns" }))
+	names := informers.NewSharedInformerFactoryWithOptions(a.client, 0, informers.WithTransform(trim),
+		informers.WithTweakListOptions(func(o *metav1.ListOptions) {
+			o.LabelSelector = discoveryv1.LabelServiceName + " in (kube-dns,kubernetes)"
+		}))
 	pods, namespaces, served := all.Core().V1().Pods(), all.Core().V1().Namespaces(), names.Discovery().V1().EndpointSlices()
 	stop := func() {
 		cancel()
@@ -152,10 +154,9 @@ func (v *view) read(local map[types.UID]attachment, waiting []request) (cluster,
 		}
 		c.pods = append(c.pods, of)
 	}
-	names, err := v.nameServers()
-	c.pods = append(c.pods, names...)
+	served, err := v.names.List(labels.Everything())
 	if err != nil {
-		return c, err
+		return c, fmt.Errorf("list the endpoints of DNS and the API: %w", err)
 	}
 	nodes, err := v.nodes.List(labels.Everything())
 	if err != nil {
@@ -164,6 +165,7 @@ func (v *view) read(local map[types.UID]attachment, waiting []request) (cluster,
 	for _, n := range nodes {
 		c.nodes = append(c.nodes, nodeOf(n))
 	}
+	c.daemons = daemonsOf(served, c.nodes)
 	return c, nil
 }
 
@@ -272,28 +274,29 @@ func routeTo(addresses []netip.Addr) (device int, found bool) {
 	return 0, false
 }
 
-// nameServers returns the daemons' DNS servers as pods with the labels that policies use for DNS.
-func (v *view) nameServers() ([]pod, error) {
-	served, err := v.names.List(labels.Everything())
-	if err != nil {
-		return nil, fmt.Errorf("list name servers: %w", err)
+// daemonsOf returns the endpoints of the cluster's DNS and API that have a node's address.
+func daemonsOf(served []*discoveryv1.EndpointSlice, nodes []node) (out []endpoint) {
+	ofNodes := map[string]netip.Addr{}
+	for _, n := range nodes {
+		for _, addr := range slices.Concat(n.own, n.gateways) {
+			ofNodes[addr.String()] = addr
+		}
 	}
-	k := &kind{
-		namespace: metav1.NamespaceSystem, labels: labels.Set{"k8s-app": "kube-dns"},
-		ports: []namedPort{{"dns", ebpf.UDP, 53}, {"dns-tcp", ebpf.TCP, 53}}, service: true,
-	}
-	var out []pod
 	for _, s := range served {
+		if name := s.Namespace + "/" + s.Labels[discoveryv1.LabelServiceName]; name != "kube-system/kube-dns" && name != "default/kubernetes" {
+			continue
+		}
 		for _, e := range s.Endpoints {
-			if e.TargetRef != nil {
-				continue // a real pod, which is already listed
+			if len(e.Addresses) == 0 {
+				continue
 			}
-			for _, text := range e.Addresses {
-				if addr, err := netip.ParseAddr(text); err == nil {
-					out = append(out, pod{kind: k, addresses: []netip.Addr{addr}})
+			addr, ofNode := ofNodes[e.Addresses[0]] // Kubernetes ignores the others
+			for _, port := range s.Ports {
+				if ofNode && port.Port != nil && port.Protocol != nil {
+					out = append(out, endpoint{netip.AddrPortFrom(addr, uint16(*port.Port)), *port.Protocol}) //nolint:gosec // a port
 				}
 			}
 		}
 	}
-	return out, nil
+	return out
 }

@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
+	discoveryv1 "k8s.io/api/discovery/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/mootkube/moot/ebpf"
@@ -79,27 +79,45 @@ func TestPodsAreFoundAtTheirDevices(t *testing.T) {
 	}
 }
 
-// The daemons' DNS uses addresses of nodes. A rule for DNS pods allows only DNS queries to them.
-func TestNameServersAreOnlyAskedForNames(t *testing.T) {
-	names := &kind{
-		namespace: "kube-system", labels: labels.Set{"k8s-app": "kube-dns"}, service: true,
-		ports: []namedPort{{"dns", ebpf.UDP, 53}, {"dns-tcp", ebpf.TCP, 53}},
+// While its own daemon is silent, a pod is sent to the DNS and API of other nodes.
+func TestEgressPoliciesAllowTheDaemons(t *testing.T) {
+	slice := func(namespace, service, addr string, protocol corev1.Protocol, port int32) *discoveryv1.EndpointSlice {
+		return &discoveryv1.EndpointSlice{
+			ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Labels: map[string]string{discoveryv1.LabelServiceName: service}},
+			Endpoints:  []discoveryv1.Endpoint{{Addresses: []string{addr}}},
+			Ports:      []discoveryv1.EndpointPort{{Protocol: &protocol, Port: &port}},
+		}
 	}
-	gateway := netip.MustParseAddr("10.42.9.1")
-	everyPod := []networkingv1.NetworkPolicyPeer{{NamespaceSelector: &metav1.LabelSelector{}}}
-	policy := &networkingv1.NetworkPolicy{ObjectMeta: metav1.ObjectMeta{Namespace: "shop"}, Spec: networkingv1.NetworkPolicySpec{
-		PolicyTypes: []networkingv1.PolicyType{networkingv1.PolicyTypeIngress, networkingv1.PolicyTypeEgress},
-		Ingress:     []networkingv1.NetworkPolicyIngressRule{{From: everyPod}}, Egress: []networkingv1.NetworkPolicyEgressRule{{To: everyPod}},
-	}}
+	a := netip.MustParseAddr
+	nodes := []node{{own: []netip.Addr{a("192.0.2.9")}, gateways: []netip.Addr{a("10.42.9.1")}}}
 	out := compile(cluster{
-		policies: []*networkingv1.NetworkPolicy{policy}, namespaces: map[string]labels.Set{"shop": {}, "kube-system": {}},
-		pods: []pod{{kind: &kind{namespace: "shop"}, device: 1}, {kind: names, addresses: []netip.Addr{gateway}}},
+		policies: []*networkingv1.NetworkPolicy{{ObjectMeta: metav1.ObjectMeta{Namespace: "shop"}, Spec: networkingv1.NetworkPolicySpec{
+			PolicyTypes: []networkingv1.PolicyType{networkingv1.PolicyTypeIngress, networkingv1.PolicyTypeEgress},
+		}}},
+		pods:  []pod{{kind: &kind{namespace: "shop"}, device: 1}},
+		nodes: nodes,
+		daemons: daemonsOf([]*discoveryv1.EndpointSlice{
+			slice("kube-system", "kube-dns", "10.42.9.1", corev1.ProtocolUDP, 53),
+			slice("default", "kubernetes", "192.0.2.9", corev1.ProtocolTCP, 6443),
+			slice("kube-system", "kube-dns", "10.42.9.7", corev1.ProtocolUDP, 53),
+			slice("shop", "kubernetes", "192.0.2.9", corev1.ProtocolTCP, 443),
+		}, nodes),
 	}, newNumbers())
-	rules := out.Pods[1]
-	if passes(out, rules.Ingress, gateway, ebpf.TCP, 80) {
-		t.Error("another node, or traffic forwarded by it, reaches a pod that admits only pods")
-	}
-	if !passes(out, rules.Egress, gateway, ebpf.UDP, 53) || !passes(out, rules.Egress, gateway, ebpf.TCP, 53) || passes(out, rules.Egress, gateway, ebpf.TCP, 22) {
-		t.Errorf("a pod with egress to pods must reach the name server on port 53 only: %+v", out)
+	for _, c := range []struct {
+		to       string
+		protocol ebpf.Protocol
+		want     bool
+	}{
+		{"10.42.9.1:53", ebpf.UDP, true}, {"192.0.2.9:6443", ebpf.TCP, true},
+		{"10.42.9.1:22", ebpf.TCP, false}, {"192.0.2.9:10250", ebpf.TCP, false},
+		{"10.42.9.7:53", ebpf.UDP, false}, {"192.0.2.9:443", ebpf.TCP, false},
+	} {
+		peer := netip.MustParseAddrPort(c.to)
+		if got := passes(out, out.Pods[1].Egress, peer.Addr(), c.protocol, peer.Port()); got != c.want {
+			t.Errorf("egress to %s: %t", c.to, got)
+		}
+		if passes(out, out.Pods[1].Ingress, peer.Addr(), c.protocol, peer.Port()) {
+			t.Errorf("ingress from %s is allowed", c.to)
+		}
 	}
 }
