@@ -33,7 +33,7 @@ func dnsService() types.NamespacedName { return dns.Service() }
 func (n *Node) proxyComponent(keys *pki.Bundle, agent *gossip.Agent) (component, <-chan proxy.Serving, error) {
 	cfg := proxy.DefaultConfig()
 	cfg.NodeName, cfg.NodeIPs, cfg.ClusterCIDRs = n.cfg.NodeName, n.cfg.nodeIPs(), n.cfg.ClusterCIDR.All()
-	cfg.Kubeconfig, cfg.Mode, cfg.Log = keys.Proxy, n.cfg.ServiceProxy, n.log
+	cfg.Kubeconfig, cfg.PodKubeconfig, cfg.Mode, cfg.Log = keys.Proxy, keys.Admin, n.cfg.ServiceProxy, n.log
 	cfg.XDP, cfg.Memory = n.cfg.ServiceXDP, MemoryBytes()
 	cfg.Overlay = mootnet.Links()
 	var api []netip.AddrPort

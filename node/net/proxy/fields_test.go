@@ -39,7 +39,7 @@ func TestFiltersKeepEveryField(t *testing.T) {
 	want.Status.LoadBalancer.Ingress = []corev1.LoadBalancerIngress{} // its only address lacks the port
 	check("withCompleteIngress", withCompleteIngress(service), want)
 
-	filter := newReachabilityFilter(nil, nil)
+	filter := newReachabilityFilter(nil, nil, nil)
 	filter.setUnreachable(map[string]Reachability{nodeOf(&slice.Endpoints[0]): Dead})
 	got := filter.filterLocked(&sliceGroup{}, slice, 0)
 	got.Endpoints[0].Conditions.Ready, got.Endpoints[0].Conditions.Serving = new(true), new(true)

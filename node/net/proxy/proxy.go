@@ -76,11 +76,12 @@ func (m *Mode) Set(s string) error {
 
 // Config configures the proxy.
 type Config struct {
-	NodeName     string
-	NodeIPs      []netip.Addr
-	ClusterCIDRs []netip.Prefix // pods, whose source address is kept
-	Kubeconfig   string         // needs what the ClusterRole system:node-proxier grants
-	Mode         Mode
+	NodeName      string
+	NodeIPs       []netip.Addr
+	ClusterCIDRs  []netip.Prefix // pods, whose source address is kept
+	Kubeconfig    string         // needs what the ClusterRole system:node-proxier grants
+	PodKubeconfig string         // may read pods
+	Mode          Mode
 
 	Pins        string                         // directory on a bpffs for the pinned programs and maps
 	Memory      uint64                         // bytes that the node may use; sizes the maps
@@ -117,7 +118,7 @@ func (c *Config) Validate() error {
 	if len(c.NodeIPs) == 0 || len(c.ClusterCIDRs) == 0 {
 		errs = append(errs, errors.New("node address or cluster CIDR: not set"))
 	}
-	for _, path := range []string{c.Kubeconfig, c.Pins} {
+	for _, path := range []string{c.Kubeconfig, c.PodKubeconfig, c.Pins} {
 		if !filepath.IsAbs(path) {
 			errs = append(errs, fmt.Errorf("path %q: must be absolute", path))
 		}
@@ -141,6 +142,7 @@ type Serving struct {
 type Proxy struct {
 	cfg    Config
 	client kubernetes.Interface
+	pods   kubernetes.Interface
 
 	mu       sync.Mutex
 	balancer *balance.Proxier // while it serves
@@ -151,17 +153,30 @@ func New(cfg Config) (*Proxy, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("check proxy settings: %w", err)
 	}
-	rest, err := clientcmd.BuildConfigFromFlags("", cfg.Kubeconfig)
+	client, err := newClient(cfg.Kubeconfig)
+	if err != nil {
+		return nil, err
+	}
+	pods, err := newClient(cfg.PodKubeconfig)
+	if err != nil {
+		return nil, err
+	}
+	return &Proxy{cfg: cfg, client: client, pods: pods}, nil
+}
+
+func newClient(kubeconfig string) (kubernetes.Interface, error) {
+	rest, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
 		return nil, fmt.Errorf("read proxy kubeconfig: %w", err)
 	}
+	rest.QPS, rest.Burst = 50, 100
 	rest.ContentType = "application/vnd.kubernetes.protobuf"
 	rest.AcceptContentTypes = rest.ContentType + ",application/json"
 	client, err := kubernetes.NewForConfig(rest)
 	if err != nil {
 		return nil, fmt.Errorf("build proxy client: %w", err)
 	}
-	return &Proxy{cfg: cfg, client: client}, nil
+	return client, nil
 }
 
 // Run proxies Services until ctx ends, and then returns nil. changed signals that the reachability
@@ -191,7 +206,7 @@ func (p *Proxy) Run(ctx context.Context, changed <-chan struct{}, ready func(Ser
 	for i := range p.cfg.NodeLocal {
 		nodeLocal = append(nodeLocal, p.cfg.NodeLocal[i].Service)
 	}
-	provider := newReachabilityFilter(plane, plane.lost, nodeLocal...)
+	provider := newReachabilityFilter(plane, plane.lost, func(pod types.NamespacedName) bool { return isUnhealthy(ctx, p.pods, pod) }, nodeLocal...)
 	defer provider.stop()
 	synced := newSyncWatch(func() {
 		if ready != nil {

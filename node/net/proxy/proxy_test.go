@@ -14,7 +14,7 @@ func testConfig() Config {
 	cfg := DefaultConfig()
 	cfg.NodeName, cfg.NodeIPs = "n1", []netip.Addr{netip.MustParseAddr("10.0.0.1")}
 	cfg.ClusterCIDRs = []netip.Prefix{netip.MustParsePrefix("10.42.0.0/16")}
-	cfg.Kubeconfig, cfg.Log = "/kubeconfig", slog.New(slog.DiscardHandler)
+	cfg.Kubeconfig, cfg.PodKubeconfig, cfg.Log = "/kubeconfig", "/kubeconfig", slog.New(slog.DiscardHandler)
 	return cfg
 }
 

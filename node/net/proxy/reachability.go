@@ -24,14 +24,6 @@ const (
 	Dead
 )
 
-const (
-	// After a suspect or a dead node has returned, slices from the other side may still arrive. A slow
-	// machine needs most of this time to copy the leader's history and to list the slices again.
-	suspectMergesWithin = 10 * time.Second
-	deadMergesWithin    = 30 * time.Second
-	holdFor             = 5 * time.Second // for the leader to repair a merged slice
-)
-
 // reachabilityFilter is a proxy.Provider that removes the pods of unreachable nodes from Services
 // at once, based on this node's view of the members. The leader makes the same change in the
 // EndpointSlices, but that takes time, and a partition may separate this node from the leader. The
@@ -47,12 +39,14 @@ const (
 // When a partition heals, the other side's slices arrive, in which this side's pods are not ready.
 // So around a partition the filter holds on to a Service's last endpoints: for [holdFor], or until
 // the merge must be over. The same goes for the pods of a machine that answers again, before the
-// leader has marked them as ready.
+// leader has marked them as ready. A hold ends early for a pod that its own kubelet finds not ready.
 type reachabilityFilter struct {
 	proxy.Provider
 	// lost receives the endpoints whose connections must end. It is called after the provider was
 	// updated, and must not block.
-	lost      func([]lostEndpoint)
+	lost func([]lostEndpoint)
+	// unhealthy reports whether a pod's kubelet finds it not ready. It may block.
+	unhealthy func(types.NamespacedName) bool
 	nodeLocal []types.NamespacedName // Services whose endpoints are daemons
 
 	mu          sync.Mutex
@@ -69,12 +63,12 @@ type groupKey struct {
 }
 
 type sliceGroup struct {
-	slices    map[string]*trackedSlice
-	nodeLocal bool
-	doomed    map[string][]lostEndpoint // by dead node: endpoints whose connections are still open
-	served    map[string][]string       // by dead node: addresses that were ready when it died
-	held      map[string]bool           // addresses that count as ready until release fires
-	release   *time.Timer
+	slices         map[string]*trackedSlice
+	nodeLocal      bool
+	doomed         map[string][]lostEndpoint // by dead node: endpoints whose connections are still open
+	served         map[string][]string       // by dead node: addresses that were ready when it died
+	held           map[string]bool           // addresses that count as ready until release fires
+	release, check *time.Timer
 }
 
 // lostEndpoint is one address of a pod on an unreachable node.
@@ -89,8 +83,8 @@ type trackedSlice struct {
 	received, forwarded *discoveryv1.EndpointSlice
 }
 
-func newReachabilityFilter(to proxy.Provider, lost func([]lostEndpoint), nodeLocal ...types.NamespacedName) *reachabilityFilter {
-	return &reachabilityFilter{Provider: to, lost: lost, nodeLocal: nodeLocal, groups: map[groupKey]*sliceGroup{}}
+func newReachabilityFilter(to proxy.Provider, lost func([]lostEndpoint), unhealthy func(types.NamespacedName) bool, nodeLocal ...types.NamespacedName) *reachabilityFilter {
+	return &reachabilityFilter{Provider: to, lost: lost, unhealthy: unhealthy, nodeLocal: nodeLocal, groups: map[groupKey]*sliceGroup{}}
 }
 
 // stop cancels the timers. Call it after the last update.
@@ -240,49 +234,6 @@ func (w *reachabilityFilter) updateLocked(g *sliceGroup, revived ...string) {
 		w.holdLocked(g, revived)
 	}
 	w.forwardLocked(g)
-}
-
-// holdLocked holds on to the endpoints that the provider has as ready, and to the revived ones.
-func (w *reachabilityFilter) holdLocked(g *sliceGroup, revived []string) {
-	held := map[string]bool{}
-	for _, addr := range revived {
-		held[addr] = true
-	}
-	for _, h := range g.slices {
-		maps.Copy(held, readyAddresses(h.forwarded))
-	}
-	if len(held) == 0 {
-		return
-	}
-	var release *time.Timer
-	extended := false // only once, or a flapping node would hold the endpoints forever
-	release = time.AfterFunc(holdFor, func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		switch left := time.Until(w.merged); {
-		case g.release != release:
-		case left > 0 && !extended:
-			extended = true
-			release.Reset(left)
-		default:
-			g.endHold()
-			w.forwardLocked(g)
-		}
-	})
-	g.held, g.release = held, release
-}
-
-func (g *sliceGroup) endHold() {
-	if g.release != nil {
-		g.release.Stop()
-	}
-	g.held, g.release = nil, nil
-}
-
-// holdsLocked reports whether an endpoint counts as ready although its slice says otherwise.
-func (w *reachabilityFilter) holdsLocked(g *sliceGroup, e *discoveryv1.Endpoint) bool {
-	terminating := e.Conditions.Terminating != nil && *e.Conditions.Terminating
-	return !ready(e) && !terminating && hasAddress(e, g.held) && g.of(w.unreachable[nodeOf(e)]) == 0
 }
 
 // bestLocked returns the state of the most reachable among the usable endpoints.

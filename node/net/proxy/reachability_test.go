@@ -12,6 +12,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	discoveryv1 "k8s.io/api/discovery/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/kubernetes/pkg/proxy"
 )
 
@@ -74,7 +75,7 @@ func sliceOf(name, service string, nodes ...string) *discoveryv1.EndpointSlice {
 func TestReachabilityFilter(t *testing.T) {
 	to := &fakeProvider{slices: map[string]*discoveryv1.EndpointSlice{}}
 	var gone []lostEndpoint
-	w := newReachabilityFilter(to, func(l []lostEndpoint) { gone = append(gone, l...) })
+	w := newReachabilityFilter(to, func(l []lostEndpoint) { gone = append(gone, l...) }, nil)
 	expect := func(what, want string) {
 		t.Helper()
 		if got := to.ready(); got != want {
@@ -150,7 +151,7 @@ func newFilterBed(t *testing.T) *filterBed {
 		for _, e := range lost {
 			b.closed = append(b.closed, e.addr.Addr().String())
 		}
-	}, serviceOf(sliceOf("", "dns")))
+	}, func(pod types.NamespacedName) bool { return pod.Name == "unhealthy" }, serviceOf(sliceOf("", "dns")))
 	t.Cleanup(b.stop)
 	return b
 }
@@ -257,5 +258,39 @@ func TestMergeDoesNotEmptyAService(t *testing.T) {
 		ending.Endpoints[0].Conditions.Terminating = new(true)
 		b.take(ending)
 		b.expect("the pod is terminating", "", "")
+	})
+}
+
+func TestHoldEndsForAnUnhealthyPod(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFilterBed(t)
+		healthy := sliceOf("a", "web", "n1", "n1")
+		for i, pod := range []string{"marked", "unhealthy"} {
+			healthy.Endpoints[i].TargetRef = &corev1.ObjectReference{Name: pod}
+		}
+		b.take(healthy)
+		b.setUnreachable(map[string]Reachability{"n2": Dead})
+		b.setUnreachable(nil)
+		b.take(notReady(healthy.DeepCopy()))
+		b.expect("at first", "10.42.1.1 10.42.1.2", "")
+		<-time.After(checkEvery)
+		synctest.Wait()
+		b.expect("after the check", "10.42.1.1", "")
+	})
+}
+
+func TestFlappingNodeDoesNotHoldEndpointsForever(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newFilterBed(t)
+		b.take(sliceOf("a", "web", "n1"))
+		b.setUnreachable(map[string]Reachability{"n2": Dead})
+		b.take(notReady(sliceOf("a", "web", "n1")))
+		for range (holdFor + deadMergesWithin) / time.Second {
+			b.setUnreachable(nil)
+			b.setUnreachable(map[string]Reachability{"n2": Dead})
+			<-time.After(time.Second)
+		}
+		synctest.Wait()
+		b.expect("after one extension", "", "")
 	})
 }
