@@ -87,6 +87,14 @@ func (c Cell) frozen(w workload) int {
 	return w.podsOn(c.losesLease)
 }
 
+// frozenFor returns the part of the fault in which pods may be frozen.
+func (c Cell) frozenFor() time.Duration {
+	if c.fault == kill {
+		return c.lasts - endpointsKept - podsKept
+	}
+	return c.lasts
+}
+
 // replacedWhileFrozen counts the frozen pods that a primary side replaces.
 func (c Cell) replacedWhileFrozen(w workload) int {
 	if c.fault == cut && len(c.victims) == 1 {

@@ -25,7 +25,6 @@ type measurement struct {
 	nearEnd, atEnd, all reports // of the askers, since the fault began
 	held                reports
 	watcher             *watcher
-	recovered           bool // all that could, before patience ran out
 }
 
 // measure runs one cell on workloads that are ready.
@@ -63,7 +62,7 @@ func (d *deployment) measure(ctx context.Context, c Cell, before podSet, log io.
 		return Result{}, fmt.Errorf("inject the fault: %w", err)
 	}
 	m.watcher.faultEnded()
-	if m.all, m.recovered, err = d.awaitRecovery(ctx, m.watcher, asking); err != nil {
+	if m.all, err = d.awaitRecovery(ctx, m.watcher, asking); err != nil {
 		return Result{}, err
 	}
 	m.ended = time.Now()
@@ -84,21 +83,21 @@ func (d *deployment) measure(ctx context.Context, c Cell, before podSet, log io.
 }
 
 // awaitRecovery waits for the end of the cell, and returns the clients' reports.
-func (d *deployment) awaitRecovery(ctx context.Context, w *watcher, asking *clients) (_ reports, recovered bool, _ error) {
+func (d *deployment) awaitRecovery(ctx context.Context, w *watcher, asking *clients) (reports, error) {
 	began := time.Now()
 	changed := began
 	for tick := time.Tick(time.Second); ; {
 		all, err := asking.peek(ctx)
 		if err != nil {
-			return nil, false, err
+			return nil, err
 		}
 		failing := false
 		for _, load := range d.workloads {
-			complete, hopeless := w.recovered(load)
+			recovered, hopeless := w.recovered(load)
 			if hopeless {
 				continue
 			}
-			if !complete {
+			if !recovered {
 				changed = time.Now()
 			}
 			for _, report := range all[load.name] {
@@ -106,12 +105,12 @@ func (d *deployment) awaitRecovery(ctx context.Context, w *watcher, asking *clie
 			}
 		}
 		if waited := time.Since(began); waited > patience || waited > aftermath && time.Since(changed) > calm && !failing {
-			return all, waited <= patience, nil
+			return all, nil
 		}
 		select {
 		case <-tick:
 		case <-ctx.Done():
-			return nil, false, ctx.Err()
+			return nil, ctx.Err()
 		}
 	}
 }
@@ -158,7 +157,7 @@ func (m measurement) outcome(c Cell, w workload) Outcome {
 	o := Outcome{
 		Restarts: restarts(m.before[w.name], m.after[w.name]),
 		Pods:     m.watcher.mostOf[w.name],
-		Lost:     m.after.hopeless(w) || !m.recovered && m.after.serving(w) < len(w.on),
+		Lost:     m.after.serving(w) < len(w.on),
 		Clients:  map[Role]Requests{},
 	}
 	var back time.Duration

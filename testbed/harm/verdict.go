@@ -18,7 +18,7 @@ const (
 
 func (e Exception) describe() string {
 	return map[Exception]string{
-		Frozen:     "a run-once pod that is not pinned is frozen while its side is not primary, and is killed if its node was fenced meanwhile",
+		Frozen:     "a run-once pod that is not pinned is frozen while its side is not primary or its daemon has been silent for 350 s, and is killed if its node was fenced meanwhile",
 		Closed:     "connections to pods on a machine that answers nothing are closed if the Service has other endpoints",
 		Substitute: "a substitute runs beside its original, and later ends gracefully",
 	}[e]
@@ -85,7 +85,7 @@ func (v *Verdict) compare(c Cell, w workload, ours, theirs Outcome) {
 		outage, allowed := ours.Clients[client].Outage, theirs.Clients[client].Outage
 		// Sums of tenths are not exact.
 		if outage > allowed+noise+0.01 && (!ours.Lost || !theirs.Lost) {
-			frozen := c.frozen(w) > 0 && outage <= toSeconds(c.lasts+thawedWithin)
+			frozen := c.frozen(w) > 0 && outage <= toSeconds(c.frozenFor()+thawedWithin)
 			differs(Frozen, frozen, "outage of %.1f s on the %s, upstream %.1f s", outage, client, allowed)
 		}
 	}
