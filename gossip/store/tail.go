@@ -69,7 +69,8 @@ func (s *Store) Tail(ctx context.Context, have crdt.Vector) (*Tail, error) {
 //
 // A frame has only the last of an origin's successive writes to a key, in the place of the first.
 // Otherwise the peer's watchers would act on states that are long past: its scheduler would bind a
-// pod that already runs here, for example.
+// pod that already runs here, for example. A write may then come before the creation of an object
+// that it refers to, but the peer's readers see the whole frame at once.
 func (s *Store) TailToMerge(ctx context.Context, have crdt.Vector) (*Tail, error) {
 	return s.tail(ctx, have, true)
 }
