@@ -23,14 +23,7 @@ import (
 	"github.com/mootkube/moot/ebpf"
 )
 
-const (
-	retry       = time.Second      // delay after a failed sync
-	expireEvery = 30 * time.Second // interval at which finished external connections are deleted
-	// Local clients use other nodes' DNS and API when heartbeatLasts has passed since the last
-	// heartbeat.
-	heartbeatEvery = 200 * time.Millisecond
-	heartbeatLasts = 500 * time.Millisecond
-)
+const retry = time.Second // delay after a failed sync
 
 // kernel is the part of [ebpf.Balancer] that the proxier uses.
 type kernel interface {
@@ -173,49 +166,6 @@ func (p *Proxier) endConnections(ctx context.Context) error {
 			return nil
 		case <-p.stepped:
 			p.disconnect(ctx)
-		}
-	}
-}
-
-// expireConnections periodically deletes finished external connections from the kernel.
-func (p *Proxier) expireConnections(ctx context.Context) error {
-	tick := time.NewTicker(expireEvery)
-	defer tick.Stop()
-	failed := false
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
-		_, err := p.kernel.Expire()
-		if err != nil && !failed {
-			p.cfg.Log.Warn("cannot delete finished external connections; they may evict idle ones", "err", err)
-		}
-		failed = err != nil
-	}
-}
-
-// sendHeartbeats keeps the clients of node-local Services on this node. It starts after the first
-// sync, which says what this daemon serves.
-func (p *Proxier) sendHeartbeats(ctx context.Context) error {
-	select {
-	case <-p.started:
-	case <-ctx.Done():
-		return nil
-	}
-	tick := time.NewTicker(heartbeatEvery)
-	defer tick.Stop()
-	for failed := false; ; {
-		err := p.kernel.Heartbeat(heartbeatLasts)
-		if err != nil && !failed {
-			p.cfg.Log.Warn("cannot send heartbeats to the kernel; pods use the DNS and API of other nodes", "err", err)
-		}
-		failed = err != nil
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
 		}
 	}
 }
