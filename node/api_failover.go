@@ -12,12 +12,13 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/node/atomicfile"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/failover"
 	"github.com/mootkube/moot/node/join"
 )
 
 // shareNames publishes this node's DNS names for the API (--tls-san) to all members.
-func (n *Node) shareNames(ctx context.Context, r *replica, m *membership) error {
+func (n *Node) shareNames(ctx context.Context, r *replica, m *datadir.Membership) error {
 	machine, err := join.Machine(n.cfg.DataDir)
 	if err != nil {
 		return err
@@ -27,13 +28,13 @@ func (n *Node) shareNames(ctx context.Context, r *replica, m *membership) error 
 
 // updateFailover updates what clients need to fail over to another member: the names in the API
 // certificate and the list of API servers.
-func (n *Node) updateFailover(ctx context.Context, r *replica, m *membership) error {
+func (n *Node) updateFailover(ctx context.Context, r *replica, m *datadir.Membership) error {
 	return errors.Join(n.updateAPINames(ctx, r, m), n.saveAPIServers(ctx, r))
 }
 
 // updateAPINames adds the DNS names of all members to this node's API certificate. The API server
 // reloads the certificate by itself.
-func (n *Node) updateAPINames(ctx context.Context, r *replica, m *membership) error {
+func (n *Node) updateAPINames(ctx context.Context, r *replica, m *datadir.Membership) error {
 	names, err := r.registry.Names(ctx)
 	if err != nil || slices.Equal(names, m.APINames) {
 		return err
@@ -68,7 +69,7 @@ func (n *Node) saveAPIServers(ctx context.Context, r *replica) error {
 	if err != nil {
 		return err
 	}
-	own := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), n.cfg.apiAddr().Port())
+	own := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), n.cfg.APIAddr().Port())
 	others := otherServers(members, n.cfg.NodeName, liveMembers(r.agent.Members()))
 	file := failover.File(n.cfg.KubeconfigPath())
 	data := failover.Format(append([]netip.AddrPort{own}, others...))

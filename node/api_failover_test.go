@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/mootkube/moot/gossip"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/failover"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/testbed/loopback"
@@ -46,7 +47,7 @@ func TestOtherServers(t *testing.T) {
 // certificateNames returns the DNS names in a node's API certificate.
 func (a *alone) certificateNames(t *testing.T) []string {
 	t.Helper()
-	data, err := os.ReadFile(filepath.Join(a.cfg.pkiDir(), "apiserver.crt"))
+	data, err := os.ReadFile(filepath.Join(a.cfg.PKIDir(), "apiserver.crt"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +81,7 @@ func TestMembersShareNamesOfTheAPI(t *testing.T) {
 	if names, err := a.replica.registry.Names(t.Context()); err != nil || !slices.Equal(names, []string{"api.example.org", "own.example.org"}) {
 		t.Errorf("shared names %q, %v", names, err)
 	}
-	saved, err := a.cfg.loadMembership()
+	saved, err := datadir.LoadMembership(a.cfg.DataDir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,7 +6,9 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/api"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/pki"
 )
 
@@ -21,13 +23,13 @@ const (
 // certificateComponent renews this node's certificates while the daemon runs; their users reload
 // them. It touches no file until a renewal is due, because users may have changed the admin
 // kubeconfig or its permissions.
-func (n *Node) certificateComponent(m *membership) component {
+func (n *Node) certificateComponent(m *datadir.Membership) component {
 	return component{name: "certificates", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		ready() // they were valid at startup
 		failed := false
-		for next := certificateInterval; sleep(ctx, next); {
+		for next := certificateInterval; wake.Sleep(ctx, next); {
 			next = certificateInterval
-			if !failed && !pki.RenewalDue(n.cfg.pkiDir(), time.Now()) {
+			if !failed && !pki.RenewalDue(n.cfg.PKIDir(), time.Now()) {
 				continue
 			}
 			keys, err := n.issueKeys(m)

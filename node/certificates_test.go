@@ -14,6 +14,9 @@ import (
 
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/pki"
 )
 
@@ -22,14 +25,14 @@ const day = 24 * time.Hour
 // certified returns a node with its first certificates, in 2026 of a synctest bubble.
 func certified(t *testing.T) (*Node, string) {
 	t.Helper()
-	sleep(t.Context(), time.Until(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)))
-	cfg := DefaultConfig()
+	wake.Sleep(t.Context(), time.Until(time.Date(2026, 12, 1, 0, 0, 0, 0, time.UTC)))
+	cfg := config.Default()
 	cfg.DataDir, cfg.NodeName, cfg.NodeIP = t.TempDir(), "n1", netip.MustParseAddr("192.0.2.1")
 	n := &Node{cfg: cfg, log: slog.New(slog.DiscardHandler)}
-	if _, err := n.issueKeys(&membership{}); err != nil {
+	if _, err := n.issueKeys(&datadir.Membership{}); err != nil {
 		t.Fatal(err)
 	}
-	return n, cfg.pkiDir()
+	return n, cfg.PKIDir()
 }
 
 // keepCertificates runs the certificate component until the test ends.
@@ -37,7 +40,7 @@ func (n *Node) keepCertificates(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
-	go func() { ended <- n.certificateComponent(&membership{}).run(ctx, func() {}) }()
+	go func() { ended <- n.certificateComponent(&datadir.Membership{}).run(ctx, func() {}) }()
 	t.Cleanup(func() {
 		cancel()
 		if err := <-ended; err != nil {
@@ -49,37 +52,37 @@ func (n *Node) keepCertificates(t *testing.T) {
 func TestCertificatesAreRenewedWhileTheDaemonRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, dir := certified(t)
-		sleep(t.Context(), 500*day)
+		wake.Sleep(t.Context(), 500*day)
 		n.keepCertificates(t)
-		sleep(t.Context(), 100*day) // the first certificates are past half of their lifetime
+		wake.Sleep(t.Context(), 100*day) // the first certificates are past half of their lifetime
 		if got, err := pki.Expiring(dir, time.Now().Add(2*365*day)); err != nil || len(got) > 0 {
 			t.Errorf("certificates that expire within two years: %v, %v", got, err)
 		}
 	})
 }
 
-// Users may change the admin kubeconfig, for example with kubectl config.
+// Users may change the admin kubeconfig, for example with kubectl kubeconfig.
 func TestCertificateCheckChangesNoFiles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := certified(t)
 		path := n.cfg.KubeconfigPath()
-		config, err := clientcmd.LoadFromFile(path)
+		kubeconfig, err := clientcmd.LoadFromFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		config.Contexts[config.CurrentContext].Namespace = "shop"
-		if err := errors.Join(clientcmd.WriteToFile(*config, path), os.Chmod(path, 0o640)); err != nil {
+		kubeconfig.Contexts[kubeconfig.CurrentContext].Namespace = "shop"
+		if err := errors.Join(clientcmd.WriteToFile(*kubeconfig, path), os.Chmod(path, 0o640)); err != nil {
 			t.Fatal(err)
 		}
 		n.keepCertificates(t)
-		sleep(t.Context(), 3*day)
+		wake.Sleep(t.Context(), 3*day)
 		info, err := os.Stat(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		config, err = clientcmd.LoadFromFile(path)
-		if err != nil || config.Contexts[config.CurrentContext].Namespace != "shop" || info.Mode().Perm() != 0o640 {
-			t.Errorf("mode %s, %+v: %v", info.Mode(), config, err)
+		kubeconfig, err = clientcmd.LoadFromFile(path)
+		if err != nil || kubeconfig.Contexts[kubeconfig.CurrentContext].Namespace != "shop" || info.Mode().Perm() != 0o640 {
+			t.Errorf("mode %s, %+v: %v", info.Mode(), kubeconfig, err)
 		}
 	})
 }
@@ -91,13 +94,13 @@ func TestRenewalIsTriedAgain(t *testing.T) {
 		if err := os.MkdirAll(filepath.Join(obstacle, "full"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		sleep(t.Context(), 3*365*day-32*day)
+		wake.Sleep(t.Context(), 3*365*day-32*day)
 		n.keepCertificates(t)
-		sleep(t.Context(), day+time.Minute)
+		wake.Sleep(t.Context(), day+time.Minute)
 		if got := warnExpiring(dir, time.Now(), time.Now()); len(got) > 0 {
 			t.Errorf("warnings 31 days before expiry: %q", got)
 		}
-		sleep(t.Context(), 2*day)
+		wake.Sleep(t.Context(), 2*day)
 		got := warnExpiring(dir, time.Now(), time.Now())
 		if all := strings.Join(got, "\n"); !strings.Contains(all, "apiserver.crt expires on 2029-11-30: it could not be renewed") {
 			t.Errorf("warnings 29 days before expiry: %q", got)
@@ -105,7 +108,7 @@ func TestRenewalIsTriedAgain(t *testing.T) {
 		if err := os.RemoveAll(obstacle); err != nil {
 			t.Fatal(err)
 		}
-		sleep(t.Context(), certificateRetry)
+		wake.Sleep(t.Context(), certificateRetry)
 		synctest.Wait()
 		if got := warnExpiring(dir, time.Now(), time.Now()); len(got) > 0 {
 			t.Errorf("warnings an hour after renewal became possible: %q", got)
@@ -117,8 +120,8 @@ func TestWarnExpiring(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, dir := certified(t)
 		started := time.Now()
-		sleep(t.Context(), 10*365*day-29*day)
-		if _, err := n.issueKeys(&membership{}); err != nil {
+		wake.Sleep(t.Context(), 10*365*day-29*day)
+		if _, err := n.issueKeys(&datadir.Membership{}); err != nil {
 			t.Fatal(err)
 		}
 		got := warnExpiring(dir, started.Add(7*365*day), time.Now())

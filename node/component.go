@@ -171,14 +171,12 @@ func orReady(readyCh <-chan struct{}, run func(context.Context, func()) error) f
 	}
 }
 
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
+// background returns a component that nothing waits for, and that cannot fail.
+func background(name string, run func(context.Context)) component {
+	return component{name: name, stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+		ready()
+		run(ctx)
+		<-ctx.Done()
+		return nil
+	}}
 }

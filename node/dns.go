@@ -14,6 +14,7 @@ import (
 	"github.com/mootkube/moot/node/dns"
 	"github.com/mootkube/moot/node/net/proxy"
 	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/node/upstreamlog"
 )
 
 // dnsComponent runs the DNS server and restarts it when its listen addresses change.
@@ -53,10 +54,10 @@ func (n *Node) dnsComponent(keys *pki.Bundle, agent *gossip.Agent, pods podNetwo
 
 func (n *Node) serveDNS(ctx context.Context, keys *pki.Bundle, listen []netip.Addr, suspicion func(netip.Addr) int, ready func()) error {
 	cfg := dns.DefaultConfig()
-	cfg.Listen, cfg.Service, cfg.Suspicion = listen, n.cfg.dnsServiceIPs(), suspicion
+	cfg.Listen, cfg.Service, cfg.Suspicion = listen, n.cfg.DNSServiceIPs(), suspicion
 	cfg.NodeName, cfg.Domain, cfg.Kubeconfig, cfg.Log = n.cfg.NodeName, n.cfg.ClusterDomain, keys.DNS, n.log
 	cfg.StateDir = filepath.Join(n.cfg.DataDir, "dns")
-	cfg.RestoreKlog = func() { redirectUpstreamLogs(n.log) }
+	cfg.RestoreKlog = func() { upstreamlog.Redirect(n.log) }
 	// If another program uses the DNS port, go on without DNS so that the API still starts.
 	cfg.Idle = func(err error) {
 		n.board.setDegraded(dnsName, err.Error())

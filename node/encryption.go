@@ -10,24 +10,19 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/store"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/datadir"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/net/wireguard"
 )
 
-// encryptionLog is the log of the userspace WireGuard process, in the state directory.
-const encryptionLog = "wireguard.log"
-
-func (c *Config) encrypts() bool {
-	return c.Encryption.On() && c.Network != mootnet.ModeNone
-}
-
 // publicKey returns this node's WireGuard key and port for the member record, or nil if the node
 // does not encrypt.
-func (c *Config) publicKey(m *membership) (*gossip.Encryption, error) {
-	if !c.encrypts() || !wireguard.Supported() {
+func publicKey(c *config.Config, m *datadir.Membership) (*gossip.Encryption, error) {
+	if !c.Encrypts() || !wireguard.Supported() {
 		return nil, nil
 	}
-	key, err := wireguard.LoadKey(mootnet.KeyFile(c.pkiDir()))
+	key, err := wireguard.LoadKey(mootnet.KeyFile(c.PKIDir()))
 	if err != nil {
 		return nil, err
 	}
@@ -37,7 +32,7 @@ func (c *Config) publicKey(m *membership) (*gossip.Encryption, error) {
 // configureEncryption makes the pod network encrypt traffic to the members in the member list.
 func (n *Node) configureEncryption(cfg *mootnet.Config, r *replica) {
 	cfg.Encryption, cfg.EncryptionPort = n.cfg.Encryption, n.cfg.EncryptionPort
-	cfg.KeyDir, cfg.EncryptionLog = n.cfg.pkiDir(), filepath.Join(n.cfg.StateDir, encryptionLog)
+	cfg.KeyDir, cfg.EncryptionLog = n.cfg.PKIDir(), filepath.Join(n.cfg.StateDir, config.EncryptionLog)
 	cfg.Helper = n.helperProgram()
 	cfg.Members = func(ctx context.Context) ([]mootnet.Member, error) {
 		list, err := r.registry.List(ctx)
@@ -88,8 +83,8 @@ func watchAnswering(ctx context.Context, agent *gossip.Agent, changed func()) er
 
 // renewEncryption gives this node a new WireGuard key. Traffic stalls briefly until the other
 // members learn it.
-func (n *Node) renewEncryption(ctx context.Context, r *replica, m *membership) error {
-	if before, err := n.cfg.publicKey(m); err != nil || before == nil {
+func (n *Node) renewEncryption(ctx context.Context, r *replica, m *datadir.Membership) error {
+	if before, err := publicKey(&n.cfg, m); err != nil || before == nil {
 		return err
 	}
 	if err := n.newKey(); err != nil {
@@ -101,7 +96,7 @@ func (n *Node) renewEncryption(ctx context.Context, r *replica, m *membership) e
 func (n *Node) newKey() error {
 	n.registerMu.Lock()
 	defer n.registerMu.Unlock()
-	key, err := wireguard.NewKey(mootnet.KeyFile(n.cfg.pkiDir()))
+	key, err := wireguard.NewKey(mootnet.KeyFile(n.cfg.PKIDir()))
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/gossip/ping"
+	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/fence"
 )
 
@@ -19,9 +20,9 @@ func (n *Node) configurePings(r *replica) error {
 	if err != nil {
 		return err
 	}
-	cfg := ping.Config{Name: n.cfg.NodeName, Port: n.cfg.peerAddr().Port(), Boot: r.boot, Keys: ping.DeriveKeys(keys)}
-	cfg.Removed, cfg.RemovedAt = n.removed.list()
-	return fence.AnswerPings(n.cfg.fenceDir(), cfg)
+	cfg := ping.Config{Name: n.cfg.NodeName, Port: n.cfg.PeerAddr().Port(), Boot: r.boot, Keys: ping.DeriveKeys(keys)}
+	cfg.Removed, cfg.RemovedAt = n.removed.List()
+	return fence.AnswerPings(n.cfg.FenceDir(), cfg)
 }
 
 // fenceProcessComponent keeps the fence process running, so that it can answer for this machine when
@@ -29,13 +30,13 @@ func (n *Node) configurePings(r *replica) error {
 func (n *Node) fenceProcessComponent() component {
 	return component{name: "fence process", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		for failed := false; ; {
-			err := fence.Ensure(ctx, n.helperProgram(), n.cfg.fenceDir())
+			err := fence.Ensure(ctx, n.helperProgram(), n.cfg.FenceDir())
 			if err != nil && !failed && ctx.Err() == nil {
 				n.log.Warn("other members will replace this node's pods if the daemon stalls", "err", err)
 			}
 			failed = err != nil
 			ready()
-			if !sleep(ctx, superviseEvery) {
+			if !wake.Sleep(ctx, superviseEvery) {
 				return nil
 			}
 		}
@@ -47,7 +48,7 @@ func (n *Node) stopPingsIfGone() {
 	if !n.leaving.Load() {
 		return
 	}
-	if err := fence.StopPings(n.cfg.fenceDir()); err != nil {
+	if err := fence.StopPings(n.cfg.FenceDir()); err != nil {
 		n.log.Warn("the fence process keeps running; moot reset ends it", "err", err)
 	}
 }

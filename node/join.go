@@ -9,10 +9,12 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/gossip"
-	"github.com/mootkube/moot/gossip/crdt"
+	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/api"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/node/version"
 )
 
 // How long a joining machine retries a member that does not answer, and the delay between attempts.
@@ -31,29 +33,29 @@ func NoLongerMember(err error) bool { return errors.Is(err, ErrLeft) || isRemove
 
 // enterCluster loads this node's membership. If there is none, it joins the cluster at --join or
 // creates a new cluster.
-func (n *Node) enterCluster(ctx context.Context) (*membership, error) {
-	m, err := n.cfg.loadMembership()
+func (n *Node) enterCluster(ctx context.Context) (*datadir.Membership, error) {
+	m, err := datadir.LoadMembership(n.cfg.DataDir)
 	switch {
 	case err != nil:
 		return nil, err
 	case m != nil && m.Left:
 		if m.Secret { // the daemon may have been killed before it deleted them
-			return nil, errors.Join(ErrLeft, n.cfg.deleteSecrets())
+			return nil, errors.Join(ErrLeft, n.cfg.DeleteSecrets())
 		}
 		return nil, ErrLeft
 	case m == nil && n.cfg.Join == "":
-		if cluster, err := pki.ClusterID(n.cfg.pkiDir()); err != nil || cluster != "" {
+		if cluster, err := pki.ClusterID(n.cfg.PKIDir()); err != nil || cluster != "" {
 			return nil, errors.Join(err, fmt.Errorf("%s holds the keys of a cluster that this machine did not finish joining; start it with --join again, or remove the directory to create a new cluster", n.cfg.DataDir))
 		}
-		if _, err := os.Lstat(n.cfg.storeDir()); err == nil {
-			return nil, fmt.Errorf("%s holds the state of a cluster, but the membership file is missing (%s); restore that file, or run moot reset to start over", n.cfg.DataDir, n.cfg.membershipFile())
+		if _, err := os.Lstat(n.cfg.StoreDir()); err == nil {
+			return nil, fmt.Errorf("%s holds the state of a cluster, but the membership file is missing (%s); restore that file, or run moot reset to start over", n.cfg.DataDir, datadir.MembershipFile(n.cfg.DataDir))
 		}
-		if err := n.cfg.completeNodeIPs(); err != nil {
+		if err := n.cfg.CompleteNodeIPs(); err != nil {
 			return nil, err
 		}
-		m = n.cfg.newMembership(firstNumber)
+		m = n.cfg.NewMembership(datadir.FirstNumber)
 		m.Complete, n.newCluster, n.newMember = true, true, true
-		return m, n.cfg.saveMembership(m)
+		return m, datadir.SaveMembership(n.cfg.DataDir, m)
 	case m == nil:
 		if m, err = n.join(ctx); err != nil {
 			return nil, err
@@ -62,32 +64,24 @@ func (n *Node) enterCluster(ctx context.Context) (*membership, error) {
 	case n.cfg.Join != "":
 		n.log.Info("this node is a member already; it also looks for the other members at --join", "name", m.Name, "join", n.cfg.Join)
 	}
-	if err := n.cfg.adopt(m); err != nil {
+	if err := n.cfg.Adopt(m); err != nil {
 		return nil, err
 	}
 	if m.Kubernetes > api.Minor() {
 		return nil, fmt.Errorf("the cluster serves Kubernetes 1.%d and this version of moot has 1.%d; install the newer one", m.Kubernetes, api.Minor())
 	}
-	if err := errors.Join(n.cfg.validateCIDRs()...); err != nil {
+	if err := errors.Join(n.cfg.ValidateCIDRs()...); err != nil {
 		return nil, fmt.Errorf("use the cluster's networks: %w", err)
 	}
-	if err := n.cfg.completeNodeIPs(); err != nil {
+	if err := n.cfg.CompleteNodeIPs(); err != nil {
 		return nil, err
 	}
 	return m, nil
 }
 
-func (c *Config) newMembership(number crdt.NodeNumber) *membership {
-	return &membership{
-		Name: c.NodeName, Number: number,
-		ClusterCIDR: c.ClusterCIDR, ServiceCIDR: c.ServiceCIDR, ClusterDomain: c.ClusterDomain,
-		Kubernetes: api.Minor(), NodeTraffic: true,
-	}
-}
-
 // join asks a member to admit this machine, and saves the keys and settings that it receives.
-func (n *Node) join(ctx context.Context) (*membership, error) {
-	if _, err := os.Stat(n.cfg.storeDir()); err == nil {
+func (n *Node) join(ctx context.Context) (*datadir.Membership, error) {
+	if _, err := os.Stat(n.cfg.StoreDir()); err == nil {
 		return nil, fmt.Errorf("--join %s: %s already holds another cluster; remove the directory to discard that cluster, or use another --data-dir", n.cfg.Join, n.cfg.DataDir)
 	}
 	token, err := join.ParseToken(n.cfg.Token)
@@ -98,12 +92,12 @@ func (n *Node) join(ctx context.Context) (*membership, error) {
 	if err != nil {
 		return nil, err
 	}
-	cluster, err := pki.ClusterID(n.cfg.pkiDir()) // set after an interrupted join or a restore
+	cluster, err := pki.ClusterID(n.cfg.PKIDir()) // set after an interrupted join or a restore
 	if err != nil {
 		return nil, err
 	}
 	dialer := join.Dialer{Token: token, Request: join.Request{
-		Name: n.cfg.NodeName, Machine: machine, Address: n.cfg.peerAddr(), Version: Version, Cluster: cluster,
+		Name: n.cfg.NodeName, Machine: machine, Address: n.cfg.PeerAddr(), Version: version.Moot, Cluster: cluster,
 		Kubernetes: api.Minor(), RunOnce: true, Capability: gossip.CurrentCapability,
 	}}
 	began := time.Now()
@@ -114,18 +108,18 @@ func (n *Node) join(ctx context.Context) (*membership, error) {
 	// The cluster's settings replace this node's defaults.
 	given := n.cfg
 	n.cfg.ClusterCIDR, n.cfg.ServiceCIDR, n.cfg.ClusterDomain = grant.Settings.ClusterCIDR, grant.Settings.ServiceCIDR, grant.Settings.ClusterDomain
-	m := n.cfg.newMembership(grant.Number)
+	m := n.cfg.NewMembership(grant.Number)
 	m.Kubernetes = cmp.Or(grant.Settings.Kubernetes, join.FirstKubernetes)
 	for _, peer := range grant.Peers {
 		m.Seeds = append(m.Seeds, peer.String())
 	}
-	if err := given.adopt(m); err != nil {
+	if err := given.Adopt(m); err != nil {
 		return nil, err
 	}
-	if err := pki.Import(n.cfg.pkiDir(), grant.Material); err != nil {
+	if err := pki.Import(n.cfg.PKIDir(), grant.Material); err != nil {
 		return nil, err
 	}
-	if err := n.cfg.saveMembership(m); err != nil {
+	if err := datadir.SaveMembership(n.cfg.DataDir, m); err != nil {
 		return nil, err
 	}
 	n.componentReady("admitted", time.Since(began))
@@ -144,7 +138,7 @@ func (n *Node) requestJoin(ctx context.Context, dialer *join.Dialer) (*join.Gran
 		if !logged {
 			n.progress(Progress{Name: "waiting to join", Notes: []string{err.Error(), "trying again for " + joinWithin.String()}})
 		}
-		if !sleep(ctx, joinRetry) {
+		if !wake.Sleep(ctx, joinRetry) {
 			return nil, ctx.Err()
 		}
 	}

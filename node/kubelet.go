@@ -8,31 +8,34 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/gossip"
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/node/config"
 	"github.com/mootkube/moot/node/dns"
 	"github.com/mootkube/moot/node/kubelet"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/node/volume"
 )
 
 // kubeletComponent runs the kubelet. If the kubelet crashed the daemon several times in a row, it
 // stays off for a while, so that the API can answer and report the reason.
 func (n *Node) kubeletComponent(keys *pki.Bundle, members *gossip.Agent, admit kubelet.Admit, frozen func() []string) (component, error) {
 	cfg := kubelet.DefaultConfig()
-	cfg.Log, cfg.NodeName, cfg.NodeIPs = n.log, n.cfg.NodeName, n.cfg.nodeIPs()
+	cfg.Log, cfg.NodeName, cfg.NodeIPs = n.log, n.cfg.NodeName, n.cfg.NodeIPs()
 	cfg.CloudProvider = n.cfg.CloudProvider
 	cfg.CrashLoopFile = filepath.Join(n.cfg.DataDir, "kubelet-starts")
 	// The kubelet recognizes CRI-O by the socket's path.
-	cfg.RuntimeSocket, cfg.Kubeconfig = cmp.Or(n.cfg.externalRuntime(), n.cfg.RuntimeSocket()), keys.Kubelet
+	cfg.RuntimeSocket, cfg.Kubeconfig = cmp.Or(n.cfg.ExternalRuntime(), n.cfg.RuntimeSocket()), keys.Kubelet
 	cfg.ClientCA, cfg.ServingCert, cfg.ServingKey = keys.CA.Cert, keys.KubeletServing.Cert, keys.KubeletServing.Key
-	cfg.ClusterDNS, cfg.ClusterDomain = n.cfg.dnsServiceIPs(), n.cfg.ClusterDomain
+	cfg.ClusterDNS, cfg.ClusterDomain = n.cfg.DNSServiceIPs(), n.cfg.ClusterDomain
 	cfg.CgroupRoot, cfg.ExtraArgs = n.cfg.CgroupRoot, n.cfg.KubeletArgs
-	cfg.Refuses = n.removed.refuses
-	cfg.Admit, cfg.Frozen, cfg.ProxyDir = admit, frozen, filepath.Join(n.cfg.StateDir, criProxyDir)
+	cfg.Refuses = n.removed.Refuses
+	cfg.Admit, cfg.Frozen, cfg.ProxyDir = admit, frozen, filepath.Join(n.cfg.StateDir, config.CRIProxyDir)
 	if n.systemdCgroup() {
 		cfg.CgroupDriver = "systemd"
 	}
 	var err error
-	cfg.ResolvConf, err = dns.PodResolvConf(dns.HostResolvConfs(), filepath.Join(n.cfg.DataDir, "dns"), n.cfg.dnsServiceIPs()[0])
+	cfg.ResolvConf, err = dns.PodResolvConf(dns.HostResolvConfs(), filepath.Join(n.cfg.DataDir, "dns"), n.cfg.DNSServiceIPs()[0])
 	if err != nil {
 		return component{}, err
 	}
@@ -68,7 +71,7 @@ func (n *Node) kubeletComponent(keys *pki.Bundle, members *gossip.Agent, admit k
 			n.serveAPIOnly(loop)
 			n.announceKubelet(members, true)
 			ready()
-			if !sleep(ctx, time.Until(loop.Until)) {
+			if !wake.Sleep(ctx, time.Until(loop.Until)) {
 				return nil
 			}
 		}
@@ -87,4 +90,18 @@ func (n *Node) serveAPIOnly(loop *kubelet.CrashLoopError) {
 	n.log.Error("serving the API without a kubelet", "err", loop)
 	n.board.setDegraded(kubeletName, loop.Error())
 	n.apiOnlyOnce.Do(func() { close(n.apiOnly) })
+}
+
+func (n *Node) volumeComponent(keys *pki.Bundle) (component, error) {
+	cfg := volume.DefaultConfig()
+	cfg.NodeName, cfg.Kubeconfig, cfg.Log = n.cfg.NodeName, keys.Volume, n.log
+	cfg.Dir = filepath.Join(n.cfg.DataDir, "volumes")
+	provisioner, err := volume.New(cfg)
+	if err != nil {
+		return component{}, err
+	}
+	return component{name: "volumes", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
+		ready() // PersistentVolumeClaims wait for the provisioner anyway
+		return provisioner.Run(ctx)
+	}}, nil
 }

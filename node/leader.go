@@ -11,6 +11,7 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/sched"
 )
@@ -55,7 +56,7 @@ func (n *Node) leaderComponent(keys *pki.Bundle, exits *sched.Exits, r *replica,
 			cfg.Term++
 			if err := n.runTerm(ctx, r, cfg); err != nil {
 				n.log.Error("leadership term failed; retrying", "term", cfg.Term, "err", err)
-				if !sleep(ctx, termRetry) {
+				if !wake.Sleep(ctx, termRetry) {
 					return nil
 				}
 			}
@@ -101,7 +102,7 @@ func (n *Node) runTerm(ctx context.Context, r *replica, cfg sched.Config) error 
 	changes, stop := agent.Subscribe()
 	defer stop()
 	cfg.Changed = changes
-	defer n.board.update(func(s *Status) { s.Leading = nil })
+	defer n.board.update(func(s *control.Status) { s.Leading = nil })
 	err := sched.Run(term, cfg)
 	if errors.Is(err, sched.ErrLeftBehind) {
 		n.log.Error("goroutines of an ended term are still running; they cannot write, but use memory", "term", cfg.Term, "err", err)
@@ -133,7 +134,7 @@ func awaitLeading(ctx context.Context, agent *gossip.Agent, changed <-chan struc
 func (n *Node) termConfig(keys *pki.Bundle, exits *sched.Exits, agent *gossip.Agent) sched.Config {
 	cfg := sched.DefaultConfig()
 	cfg.Log, cfg.StateDir, cfg.Exits = n.log, n.cfg.StateDir, exits
-	cfg.API = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), n.cfg.apiAddr().Port())
+	cfg.API = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), n.cfg.APIAddr().Port())
 	cfg.Controllers, cfg.Scheduler, cfg.Leader = keys.ControllerManager, keys.Scheduler, keys.Leader
 	cfg.CACert, cfg.CAKey, cfg.ServiceAccountKey = keys.CA.Cert, keys.CA.Key, keys.ServiceAccountKey
 	cfg.SignerCert = keys.Signer
@@ -142,7 +143,7 @@ func (n *Node) termConfig(keys *pki.Bundle, exits *sched.Exits, agent *gossip.Ag
 	cfg.Node, cfg.RebalanceAfter = n.cfg.NodeName, n.cfg.RebalanceAfter
 	cfg.APIServers = func() []netip.AddrPort { return apiServers(agent.Members()) }
 	cfg.Nodes = func() []sched.NodeHealth { return healthOf(agent) }
-	cfg.Report = func(r sched.Report) { n.board.update(func(s *Status) { s.Leading = &r }) }
+	cfg.Report = func(r sched.Report) { n.board.update(func(s *control.Status) { s.Leading = &r }) }
 	return cfg
 }
 

@@ -14,6 +14,10 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/crdt"
+	"github.com/mootkube/moot/gossip/store/storetest"
+	"github.com/mootkube/moot/node/api"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/testbed/loopback"
 )
@@ -22,12 +26,12 @@ import (
 type alone struct {
 	*Node
 	replica *replica
-	member  *membership
+	member  *datadir.Membership
 }
 
 func newAlone(t *testing.T) *alone {
 	t.Helper()
-	cfg := DefaultConfig()
+	cfg := config.Default()
 	cfg.DataDir, cfg.StateDir = t.TempDir(), t.TempDir()
 	cfg.NodeName, cfg.NodeIP, cfg.Port = "n1", netip.MustParseAddr("127.0.0.1"), int(loopback.Addr(t).Port())
 	n := &Node{cfg: cfg, log: slog.New(slog.DiscardHandler), left: make(chan struct{}), apiOnly: make(chan struct{})}
@@ -35,7 +39,7 @@ func newAlone(t *testing.T) *alone {
 	if err != nil {
 		t.Fatal(err)
 	}
-	keys, err := pki.Ensure(cfg.pkiDir(), n.pkiParams(), time.Now())
+	keys, err := pki.Ensure(cfg.PKIDir(), n.pkiParams(), time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +76,7 @@ func (a *alone) enroll(t *testing.T, reg gossip.MemberRecord) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	put(t, a.replica.db, "/moot/members/"+reg.Name, string(value))
+	storetest.Put(t, a.replica.db, "/moot/members/"+reg.Name, string(value))
 }
 
 func TestNumberGivenTwice(t *testing.T) {
@@ -80,23 +84,23 @@ func TestNumberGivenTwice(t *testing.T) {
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
-	a.enroll(t, gossip.MemberRecord{Name: "n0", Number: firstNumber, Machine: "x", Joined: time.Now().Add(time.Hour)})
-	if err := a.register(t.Context(), a.replica, a.member); err != nil || a.member.Number != firstNumber {
+	a.enroll(t, gossip.MemberRecord{Name: "n0", Number: datadir.FirstNumber, Machine: "x", Joined: time.Now().Add(time.Hour)})
+	if err := a.register(t.Context(), a.replica, a.member); err != nil || a.member.Number != datadir.FirstNumber {
 		t.Errorf("the older member changed its number: %d, %v", a.member.Number, err)
 	}
-	a.enroll(t, gossip.MemberRecord{Name: "n2", Number: firstNumber, Machine: "x", Joined: time.Now().Add(-time.Hour)})
+	a.enroll(t, gossip.MemberRecord{Name: "n2", Number: datadir.FirstNumber, Machine: "x", Joined: time.Now().Add(-time.Hour)})
 	if err := a.register(t.Context(), a.replica, a.member); err != nil {
 		t.Fatal(err)
 	}
 	number := a.member.Number
-	if number == firstNumber {
+	if number == datadir.FirstNumber {
 		t.Fatal("the younger member kept its number")
 	}
-	put(t, a.replica.db, "/registry/x", "1")
+	storetest.Put(t, a.replica.db, "/registry/x", "1")
 	if got := crdt.Revision(a.replica.db.Revision()).Node(); got != number {
 		t.Errorf("revisions carry node number %d, want %d", got, number)
 	}
-	if saved, err := a.cfg.loadMembership(); err != nil || saved.Number != number {
+	if saved, err := datadir.LoadMembership(a.cfg.DataDir); err != nil || saved.Number != number {
 		t.Errorf("the next start would take number %d: %v", saved.Number, err)
 	}
 	changed, cancel := a.replica.agent.Subscribe()
@@ -153,14 +157,50 @@ func TestTokenIsShownOnlyWhenAllowed(t *testing.T) {
 // create a new cluster with those keys.
 func TestNoClusterIsCreatedWithForeignKeys(t *testing.T) {
 	a := newAlone(t)
-	if err := os.Remove(a.cfg.membershipFile()); err != nil {
+	if err := os.Remove(datadir.MembershipFile(a.cfg.DataDir)); err != nil {
 		t.Fatal(err)
 	}
 	n := &Node{cfg: a.cfg, log: slog.New(slog.DiscardHandler)}
 	if _, err := n.enterCluster(t.Context()); err == nil || !strings.Contains(err.Error(), "start it with --join again") {
 		t.Errorf("error %v", err)
 	}
-	if m, err := n.cfg.loadMembership(); err != nil || m != nil {
+	if m, err := datadir.LoadMembership(n.cfg.DataDir); err != nil || m != nil {
 		t.Errorf("got membership %+v, %v; want none", m, err)
+	}
+}
+
+// A node serves a newer Kubernetes, from its next start on, once all members have it.
+func TestRaiseKubernetes(t *testing.T) {
+	a := newAlone(t)
+	if err := a.register(t.Context(), a.replica, a.member); err != nil {
+		t.Fatal(err)
+	}
+	older := api.Minor() - 1
+	a.member.Kubernetes = older // as it was before the upgrade
+	for _, c := range []struct {
+		other, want int
+	}{{older, older}, {api.Minor(), api.Minor()}, {api.Minor() + 1, api.Minor()}} {
+		a.enroll(t, gossip.MemberRecord{Name: "n2", Number: 2, Machine: "x", Kubernetes: c.other})
+		if err := a.raiseKubernetes(t.Context(), a.replica, a.member); err != nil || a.member.Kubernetes != c.want {
+			t.Errorf("with a member that has 1.%d the next start serves 1.%d, want 1.%d: %v", c.other, a.member.Kubernetes, c.want, err)
+		}
+		if told := a.warnKubernetes(older, a.member) != ""; told != (c.want != older) {
+			t.Errorf("with a member that has 1.%d the user is warned: %t", c.other, told)
+		}
+	}
+	if kept, err := datadir.LoadMembership(a.cfg.DataDir); err != nil || kept.Kubernetes != api.Minor() {
+		t.Errorf("saved %+v, %v", kept, err)
+	}
+}
+
+func TestOlderKubernetesThanTheClusters(t *testing.T) {
+	cfg := memberConfig(t)
+	m := cfg.NewMembership(datadir.FirstNumber)
+	m.Kubernetes = api.Minor() + 1
+	if err := datadir.SaveMembership(cfg.DataDir, m); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := newTestNode(cfg).enterCluster(t.Context()); err == nil || !strings.Contains(err.Error(), "install the newer one") {
+		t.Errorf("got %v", err)
 	}
 }

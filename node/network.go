@@ -8,7 +8,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/node/control"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/join"
+	"github.com/mootkube/moot/node/merge"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/pki"
 )
@@ -21,27 +24,27 @@ type podNetwork struct {
 	encrypted func() *mootnet.Encrypted
 }
 
-func (n *Node) networkComponent(keys *pki.Bundle, r *replica, m *membership) (component, podNetwork, error) {
+func (n *Node) networkComponent(keys *pki.Bundle, r *replica, m *datadir.Membership) (component, podNetwork, error) {
 	cfg := mootnet.DefaultConfig()
-	cfg.NodeName, cfg.NodeIPs, cfg.Log = n.cfg.NodeName, n.cfg.nodeIPs(), n.log
+	cfg.NodeName, cfg.NodeIPs, cfg.Log = n.cfg.NodeName, n.cfg.NodeIPs(), n.log
 	cfg.ClusterCIDRs = n.cfg.ClusterCIDR.All()
 	cfg.Mode, cfg.OverlayPort = n.cfg.Network, n.cfg.OverlayPort
 	cfg.Kubeconfig = keys.Admin // it updates Nodes and evicts pods, which a kubelet may not do
-	cfg.CNIDataDir, cfg.RuntimeConfDir, cfg.APIPort = filepath.Join(n.cfg.StateDir, "cni"), n.cfg.cniConfDir(), n.cfg.APIPort
-	if n.cfg.enforcesPolicies() {
-		cfg.PolicySocket = n.cfg.policySocket()
+	cfg.CNIDataDir, cfg.RuntimeConfDir, cfg.APIPort = filepath.Join(n.cfg.StateDir, "cni"), n.cfg.CNIConfDir(), n.cfg.APIPort
+	if n.cfg.EnforcesPolicies() {
+		cfg.PolicySocket = n.cfg.PolicySocket()
 	}
-	if n.cfg.externalRuntime() != "" { // an external runtime reads the shared CNI directory
+	if n.cfg.ExternalRuntime() != "" { // an external runtime reads the shared CNI directory
 		cfg.RuntimeConfDir = filepath.Dir(cfg.CNIConfFile)
 	}
-	cfg.Warn = func(lines []string) { n.board.update(func(s *Status) { s.Warnings = lines }) }
+	cfg.Warn = func(lines []string) { n.board.update(func(s *control.Status) { s.Warnings = lines }) }
 	cfg.Number = func() int {
 		n.memberMu.Lock()
 		defer n.memberMu.Unlock()
 		return int(m.Number)
 	}
 	cfg.Replace = func(ctx context.Context, from, to []string) error {
-		return replacePodCIDRs(ctx, r.db, n.cfg.NodeName, from, to)
+		return merge.ReplacePodCIDRs(ctx, r.db, n.cfg.NodeName, from, to)
 	}
 	n.configureEncryption(&cfg, r)
 	changed := wake.New()

@@ -3,25 +3,18 @@ package node
 import (
 	"context"
 	"fmt"
-	"path/filepath"
 
 	"github.com/mootkube/moot/ebpf"
-	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/net/policy"
 	"github.com/mootkube/moot/node/net/proxy"
 	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/node/preflight"
 )
-
-// enforcesPolicies reports whether this daemon enforces NetworkPolicies. With a third-party pod
-// network, that network enforces them.
-func (c *Config) enforcesPolicies() bool { return c.NetworkPolicy && c.Network != mootnet.ModeNone }
-
-func (c *Config) policySocket() string { return filepath.Join(c.StateDir, "policy.sock") }
 
 // policyComponent enforces NetworkPolicies for this node's pods. The returned function gives a
 // warning if some are not enforced.
 func (n *Node) policyComponent(keys *pki.Bundle, serving <-chan proxy.Serving) (component, func() string, error) {
-	if !n.cfg.enforcesPolicies() {
+	if !n.cfg.EnforcesPolicies() {
 		return component{name: "network policies", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 			if err := ebpf.RemoveFilters(); err != nil { // left by a start with other settings
 				n.log.Warn("could not remove old filters; NetworkPolicies may still apply to some pods", "err", err)
@@ -32,8 +25,8 @@ func (n *Node) policyComponent(keys *pki.Bundle, serving <-chan proxy.Serving) (
 		}}, func() string { return "" }, nil
 	}
 	agent, err := policy.New(policy.Config{
-		NodeName: n.cfg.NodeName, Kubeconfig: keys.Admin, Socket: n.cfg.policySocket(), Pins: proxy.DefaultConfig().Pins, Log: n.log,
-		Memory: MemoryBytes(),
+		NodeName: n.cfg.NodeName, Kubeconfig: keys.Admin, Socket: n.cfg.PolicySocket(), Pins: proxy.DefaultConfig().Pins, Log: n.log,
+		Memory: preflight.MemoryBytes(),
 		Unsupported: func(ctx context.Context) string {
 			select {
 			case s := <-serving:

@@ -2,14 +2,14 @@
 // directories, starts the components in order, reports their status, and stops them in reverse
 // order. README.md in this directory says which file does what.
 //
-// Data flow: settings arrive as a [Config]. Each component gets the few paths, addresses and
+// Data flow: settings arrive as a [config.Config]. Each component gets the few paths, addresses and
 // sockets that it needs. Components talk to each other over the same sockets that other programs
 // would use (etcd API, Kubernetes API, CRI), so their data does not pass through this package.
 //
 // Goroutines: [Node.Run] owns one per component. When it returns, each has ended or has been logged
 // as abandoned.
 //
-// Limits: a node does not change a host that fails [Check], does not share a data directory with
+// Limits: a node does not change a host that fails [preflight.Check], does not share a data directory with
 // another daemon, and leaves pods running when it stops, unless the machine shuts down.
 package node
 
@@ -19,19 +19,24 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/mootkube/moot/gossip"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/join"
+	"github.com/mootkube/moot/node/lockout"
 	"github.com/mootkube/moot/node/net/proxy"
 	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/node/preflight"
+	"github.com/mootkube/moot/node/reset"
 	"github.com/mootkube/moot/node/runtime"
+	"github.com/mootkube/moot/node/upstreamlog"
+	"github.com/mootkube/moot/node/version"
 )
 
 // Progress is one line of startup output.
@@ -47,12 +52,12 @@ const restartWindow = time.Minute
 
 // Node is the daemon. Create it with [New] and start it with [Node.Run].
 type Node struct {
-	cfg        Config
+	cfg        config.Config
 	log        *slog.Logger
 	progress   func(Progress)
 	notifier   Notifier
 	board      board
-	control    control
+	control    *control.Server
 	newCluster bool // this start creates a new cluster
 	newMember  bool // this start creates or joins a cluster
 
@@ -64,7 +69,7 @@ type Node struct {
 
 	registerMu sync.Mutex // held while this node's member record or its inputs change
 
-	removed removedMachines
+	removed lockout.Machines
 	pingsMu sync.Mutex // held while the fence's pings are configured, so that the newest settings win
 
 	services *proxy.Proxy     // set before components run
@@ -75,7 +80,7 @@ type Node struct {
 }
 
 // New validates the settings and returns a Node. It starts nothing and writes nothing.
-func New(cfg Config, log *slog.Logger, progress func(Progress), notifier Notifier) (*Node, error) {
+func New(cfg config.Config, log *slog.Logger, progress func(Progress), notifier Notifier) (*Node, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -83,10 +88,11 @@ func New(cfg Config, log *slog.Logger, progress func(Progress), notifier Notifie
 		return nil, errors.New("--node-ip: not set")
 	}
 	n := &Node{cfg: cfg, log: log, progress: progress, notifier: notifier, apiOnly: make(chan struct{}), left: make(chan struct{})}
-	n.board.status = Status{
-		Node: cfg.NodeName, Address: cfg.NodeIP.String(), Versions: ReadVersions(),
+	n.board.status = control.Status{
+		Node: cfg.NodeName, Address: cfg.NodeIP.String(), Versions: version.Read(),
 		Started: time.Now(), Reason: "starting",
 	}
+	n.control = control.NewServer(n.board.read)
 	return n, nil
 }
 
@@ -108,17 +114,17 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		}
 		return err
 	}
-	if err := n.cfg.bypassProxy(); err != nil {
+	if err := n.cfg.BypassProxy(); err != nil {
 		return err
 	}
-	if err := pki.InstallPending(n.cfg.pkiDir()); err != nil {
+	if err := pki.InstallPending(n.cfg.PKIDir()); err != nil {
 		return fmt.Errorf("install new keys: %w", err)
 	}
 	keys, err := n.issueKeys(member)
 	if err != nil {
 		return fmt.Errorf("prepare keys: %w", err)
 	}
-	redirectUpstreamLogs(n.log)
+	upstreamlog.Redirect(n.log)
 	replica, err := n.openReplica(member, keys)
 	if err != nil {
 		return err
@@ -127,7 +133,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 		if !errors.Is(err, ErrLeft) {
 			return
 		}
-		if failed := n.cfg.deleteSecrets(); failed != nil {
+		if failed := n.cfg.DeleteSecrets(); failed != nil {
 			err = errors.Join(err, failed)
 		}
 	}()
@@ -137,7 +143,7 @@ func (n *Node) Run(ctx context.Context) (err error) {
 	defer s.stop()
 	defer func() { n.logNotifyError(n.notifier.SendEnd(err, s.stopsWithin())) }()
 	defer func() { n.depart(ctx, err, s, keys, replica) }()
-	defer n.control.open(nil)
+	defer n.control.Open(nil)
 	if err := n.startAll(ctx, s, keys, replica, member); err != nil {
 		if ctx.Err() != nil {
 			return nil
@@ -187,57 +193,36 @@ func (n *Node) handOver() {
 
 // prepare creates the directories, locks the data directory and checks the host.
 func (n *Node) prepare() (unlock func(), err error) {
-	found, listErr := n.cfg.listHostDirectories()
+	found, listErr := reset.ListDirectories(&n.cfg)
 	for _, dir := range []string{n.cfg.DataDir, n.cfg.StateDir} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
 			return nil, fmt.Errorf("create directory: %w; run it with sudo, or choose another directory", err)
 		}
 	}
 	// Lock first, so that a second daemon reports the running daemon and not its busy ports.
-	unlock, err = lockDir(n.cfg.DataDir)
+	unlock, err = datadir.Lock(n.cfg.DataDir)
 	if err != nil {
 		return nil, err
 	}
-	if err := errors.Join(listErr, n.cfg.recordHost(found)); err != nil {
+	if err := errors.Join(listErr, reset.RecordHost(&n.cfg, found)); err != nil {
 		n.log.Warn("could not record the state of this machine; moot reset may not restore all of it", "err", err)
 	}
-	findings := checkHost(n.cfg)
-	if err := Failed(findings); err != nil {
+	findings := preflight.Required(n.cfg)
+	if err := preflight.Failed(findings); err != nil {
 		unlock()
 		return nil, err
 	}
 	for _, f := range findings {
-		if f.Severity == Warn {
+		if f.Severity == preflight.Warn {
 			n.log.Warn("host check", "name", f.Name, "detail", f.Detail, "hint", f.Hint)
 		}
 	}
 	return unlock, nil
 }
 
-// errInUse is returned by [lockDir] if a daemon is using the directory.
-var errInUse = errors.New("in use by another moot; stop it, or choose another --data-dir")
-
-// lockDir ensures that only one daemon uses a data directory. The kernel releases the lock when the
-// process ends.
-func lockDir(dir string) (unlock func(), err error) {
-	path := filepath.Join(dir, lockFile)
-	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_CLOEXEC, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("open lock: %w", err)
-	}
-	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil { //nolint:gosec // a descriptor fits an int
-		closeErr := file.Close()
-		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("data directory %s is %w", dir, errInUse)
-		}
-		return nil, errors.Join(fmt.Errorf("lock %s: %w", path, err), closeErr)
-	}
-	return func() { _ = file.Close() }, nil
-}
-
 func (n *Node) componentReady(name string, took time.Duration) {
-	n.board.update(func(s *Status) {
-		s.Components = append(s.Components, ComponentStatus{Name: name, Seconds: took.Seconds()})
+	n.board.update(func(s *control.Status) {
+		s.Components = append(s.Components, control.ComponentStatus{Name: name, Seconds: took.Seconds()})
 	})
 	n.notify("STATUS=" + name + " ready")
 	n.progress(Progress{Name: name, Took: took})
@@ -276,7 +261,7 @@ func (n *Node) logNotifyError(err error) {
 
 // issueKeys creates or renews the node's keys and certificates as needed. It is safe to call while
 // components run: they reload replaced files.
-func (n *Node) issueKeys(m *membership) (*pki.Bundle, error) {
+func (n *Node) issueKeys(m *datadir.Membership) (*pki.Bundle, error) {
 	n.memberMu.Lock()
 	defer n.memberMu.Unlock()
 	params := n.pkiParams()
@@ -286,16 +271,16 @@ func (n *Node) issueKeys(m *membership) (*pki.Bundle, error) {
 	}
 	params.Machine = machine.Hash()
 	params.ExtraSANs = slices.Concat(params.ExtraSANs, m.APINames)
-	return pki.Ensure(n.cfg.pkiDir(), params, time.Now())
+	return pki.Ensure(n.cfg.PKIDir(), params, time.Now())
 }
 
 func (n *Node) pkiParams() pki.Params {
 	return pki.Params{
 		NodeName:        n.cfg.NodeName,
-		NodeIPs:         n.cfg.nodeIPs(),
-		ServiceIP:       n.cfg.serviceIPs(1)[0],
+		NodeIPs:         n.cfg.NodeIPs(),
+		ServiceIP:       n.cfg.ServiceIPs(1)[0],
 		ClusterDomain:   n.cfg.ClusterDomain,
-		ExtraSANs:       slices.Concat(n.cfg.TLSSANs, n.cfg.secondServiceIP()),
+		ExtraSANs:       slices.Concat(n.cfg.TLSSANs, n.cfg.SecondServiceIP()),
 		APIPort:         n.cfg.APIPort,
 		AdminKubeconfig: n.cfg.KubeconfigPath(),
 	}

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // Notifier reports the service's state to systemd (sd_notify(3)). The zero value does nothing.
@@ -54,7 +56,7 @@ func (n Notifier) feedWatchdog(ctx context.Context, check func()) {
 	for n.watchdog > 0 {
 		check()
 		_ = n.Send("WATCHDOG=1") // several in a row may fail
-		if !sleep(ctx, n.watchdog/6) {
+		if !wake.Sleep(ctx, n.watchdog/6) {
 			return
 		}
 	}

@@ -16,10 +16,15 @@ import (
 	"github.com/mootkube/moot/gossip/ping"
 	"github.com/mootkube/moot/gossip/primary"
 	"github.com/mootkube/moot/gossip/store"
+	"github.com/mootkube/moot/node/control"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/fence"
 	"github.com/mootkube/moot/node/join"
+	"github.com/mootkube/moot/node/lockout"
+	"github.com/mootkube/moot/node/merge"
 	"github.com/mootkube/moot/node/peerimage"
 	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/node/version"
 )
 
 // ErrStartAgain means that the daemon must restart because its address or its keys changed.
@@ -32,18 +37,16 @@ type replica struct {
 	identity *pki.PeerIdentity
 	tokens   *join.Tokens
 	registry *join.Registry
-	schemas  *schemas
+	schemas  *merge.Schemas
 	seeds    *join.Seeds
 	once     *runOnce
 	boot     ping.Boot
 	images   *peerimage.Exchange // nil if images are not shared
 }
 
-func (c *Config) storeDir() string { return filepath.Join(c.DataDir, "store") }
-
 // openReplica opens the store and creates the gossip agent, but starts neither. The store must be
 // closed later.
-func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
+func (n *Node) openReplica(m *datadir.Membership, keys *pki.Bundle) (*replica, error) {
 	identity, err := keys.PeerIdentity()
 	if err != nil {
 		return nil, err
@@ -52,11 +55,11 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &replica{identity: identity, schemas: newSchemas(), seeds: &join.Seeds{Known: addresses(m.Seeds), Given: n.cfg.Join, Log: n.log}}
-	if r.boot, err = fence.Boot(n.cfg.fenceDir()); err != nil {
+	r := &replica{identity: identity, schemas: merge.NewSchemas(), seeds: &join.Seeds{Known: addresses(m.Seeds), Given: n.cfg.Join, Log: n.log}}
+	if r.boot, err = fence.Boot(n.cfg.FenceDir()); err != nil {
 		return nil, err
 	}
-	cfg := store.DefaultConfig(n.cfg.storeDir())
+	cfg := store.DefaultConfig(n.cfg.StoreDir())
 	cfg.Log, cfg.Node, cfg.Schema = n.log, m.Number, r.schemas
 	cfg.RunFile = filepath.Join(n.cfg.StateDir, "store.run")
 	cfg.DelayReply = func(rev int64, release func()) { r.agent.AwaitPeerAck(rev, release) }
@@ -68,21 +71,21 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 	gossipCfg := gossip.DefaultConfig()
 	gossipCfg.Log, gossipCfg.Name, gossipCfg.Number = n.log, m.Name, m.Number
 	gossipCfg.StartTime = crdt.TimestampAt(time.Now())
-	gossipCfg.Cluster, gossipCfg.Version = keys.Cluster, Version
+	gossipCfg.Cluster, gossipCfg.Version = keys.Cluster, version.Moot
 	gossipCfg.Bind = netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(n.cfg.Port)) //nolint:gosec // Validate bounds the port
-	gossipCfg.Advertise, gossipCfg.API = n.cfg.peerAddr(), n.cfg.apiAddr()
+	gossipCfg.Advertise, gossipCfg.API = n.cfg.PeerAddr(), n.cfg.APIAddr()
 	gossipCfg.Identity, gossipCfg.Keys, gossipCfg.Boot = identity.TLS, gossipKeys, r.boot
 	machine, err := join.Machine(n.cfg.DataDir)
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
-	gossipCfg.Machine, gossipCfg.Removed, gossipCfg.RemovedAt = machine.Hash(), n.removed.has, n.removed.hasAddress
+	gossipCfg.Machine, gossipCfg.Removed, gossipCfg.RemovedAt = machine.Hash(), n.removed.Has, n.removed.HasAddress
 	gossipCfg.Seeds = r.seeds.All
 	gossipCfg.Store, gossipCfg.Shared = gossip.Replicate(db), db
 	if err := n.serveJoins(r, &gossipCfg, m); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
-	if r.once, err = n.openRunOnce(r, primary.Member{Name: m.Name, ID: machineKey(machine.Hash())}, keys.Cluster); err != nil {
+	if r.once, err = n.openRunOnce(r, primary.Member{Name: m.Name, ID: lockout.Key(machine.Hash())}, keys.Cluster); err != nil {
 		return nil, errors.Join(err, db.Close())
 	}
 	gossipCfg.Handlers = map[string]func(context.Context, net.Conn){gossip.ProtocolPrimary: r.once.agent.Serve}
@@ -94,14 +97,14 @@ func (n *Node) openReplica(m *membership, keys *pki.Bundle) (*replica, error) {
 }
 
 // serveJoins lets machines with a token become members.
-func (n *Node) serveJoins(r *replica, cfg *gossip.Config, m *membership) error {
+func (n *Node) serveJoins(r *replica, cfg *gossip.Config, m *datadir.Membership) error {
 	r.tokens, r.registry = join.NewTokens(r.db, time.Now), join.NewRegistry(r.db, time.Now)
 	server, err := join.NewServer(join.Config{
-		Name: m.Name, Version: Version, Cluster: cfg.Cluster, Address: cfg.Advertise,
-		Settings: m.settings(),
+		Name: m.Name, Version: version.Moot, Cluster: cfg.Cluster, Address: cfg.Advertise,
+		Settings: m.Settings(),
 		Tokens:   r.tokens, Registry: r.registry,
 		Live:     func() []join.Live { return liveMembers(r.agent.Members()) },
-		Material: func() (pki.Material, error) { return pki.Export(n.cfg.pkiDir()) },
+		Material: func() (pki.Material, error) { return pki.Export(n.cfg.PKIDir()) },
 		Pin:      r.identity.Pin,
 		Now:      time.Now, Log: n.log,
 	})
@@ -123,9 +126,9 @@ func liveMembers(members []gossip.Member) []join.Live {
 }
 
 // fillStatus adds the state of the store and of the cluster to s.
-func (r *replica) fillStatus(s *Status) {
+func (r *replica) fillStatus(s *control.Status) {
 	s.Status = r.agent.Status()
-	s.Store = StoreStatus{Revision: r.db.Revision(), CompactedRevision: r.db.CompactRevision(), Bytes: r.db.Size()}
+	s.Store = control.StoreStatus{Revision: r.db.Revision(), CompactedRevision: r.db.CompactRevision(), Bytes: r.db.Size()}
 }
 
 // storeComponent runs the store. It closes it at the end.
@@ -133,7 +136,7 @@ func (n *Node) storeComponent(r *replica) component {
 	return component{name: "store", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
 		ready()
 		var group sync.WaitGroup
-		group.Go(func() { r.schemas.follow(ctx, r.db, n.log) })
+		group.Go(func() { r.schemas.Follow(ctx, r.db, n.log) })
 		err := r.db.Run(ctx)
 		err = errors.Join(err, r.db.Close())
 		group.Wait()
@@ -143,7 +146,7 @@ func (n *Node) storeComponent(r *replica) component {
 
 // gossipComponent runs the gossip agent. It is ready once the replica may serve: a new replica
 // after its initial copy, any other after a time-limited attempt to catch up.
-func (n *Node) gossipComponent(r *replica, m *membership) component {
+func (n *Node) gossipComponent(r *replica, m *datadir.Membership) component {
 	return component{name: "membership", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
 		failed := make(chan error, 1)
 		var seeds sync.WaitGroup
@@ -174,7 +177,7 @@ func (n *Node) gossipComponent(r *replica, m *membership) component {
 	}}
 }
 
-func (n *Node) enterReplica(ctx context.Context, r *replica, m *membership) error {
+func (n *Node) enterReplica(ctx context.Context, r *replica, m *datadir.Membership) error {
 	select {
 	case <-r.agent.Ready():
 	case <-ctx.Done():

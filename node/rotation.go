@@ -14,6 +14,7 @@ import (
 	"k8s.io/client-go/kubernetes"
 
 	"github.com/mootkube/moot/gossip"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/node/pki/rotation"
@@ -25,13 +26,13 @@ const (
 )
 
 // rotation creates the runner that takes this node through key rotations.
-func (n *Node) rotation(r *replica, m *membership, client kubernetes.Interface) (*rotation.Runner, error) {
+func (n *Node) rotation(r *replica, m *datadir.Membership, client kubernetes.Interface) (*rotation.Runner, error) {
 	machine, err := join.Machine(n.cfg.DataDir)
 	if err != nil {
 		return nil, err
 	}
 	return rotation.New(rotation.Config{
-		Name: n.cfg.NodeName, Machine: machine.Hash(), Dir: n.cfg.pkiDir(), Store: r.db,
+		Name: n.cfg.NodeName, Machine: machine.Hash(), Dir: n.cfg.PKIDir(), Store: r.db,
 		Members: func(ctx context.Context) (map[string]string, error) {
 			list, err := r.registry.List(ctx)
 			machines := make(map[string]string, len(list))
@@ -65,7 +66,7 @@ func rotationComponent(r *rotation.Runner) component {
 
 // reloadKeys starts using the keys that a rotation wrote to disk. Certificates need no reload,
 // because each handshake reads them.
-func (n *Node) reloadKeys(r *replica, m *membership) error {
+func (n *Node) reloadKeys(r *replica, m *datadir.Membership) error {
 	if _, err := n.issueKeys(m); err != nil {
 		return fmt.Errorf("issue certificates: %w", err)
 	}
@@ -145,7 +146,7 @@ func (f fullRotation) tokenSecrets(ctx context.Context) ([]corev1.Secret, error)
 
 // RenewTokens removes the old tokens from Secrets. Upstream's controller then issues new ones.
 func (f fullRotation) RenewTokens(ctx context.Context) error {
-	keys, err := pki.Export(f.n.cfg.pkiDir())
+	keys, err := pki.Export(f.n.cfg.PKIDir())
 	if err != nil {
 		return err
 	}
@@ -173,7 +174,7 @@ func (f fullRotation) RenewTokens(ctx context.Context) error {
 // DropAuthorities removes the old CAs from the ConfigMap that extension API servers trust. Upstream
 // only ever adds to it.
 func (f fullRotation) DropAuthorities(ctx context.Context) error {
-	keys, err := pki.Export(f.n.cfg.pkiDir())
+	keys, err := pki.Export(f.n.cfg.PKIDir())
 	if err != nil {
 		return err
 	}

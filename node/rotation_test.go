@@ -1,19 +1,14 @@
 package node
 
 import (
-	"encoding/base64"
-	"fmt"
+	"context"
 	"strings"
 	"testing"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
-	"k8s.io/client-go/util/keyutil"
-	"k8s.io/kubernetes/pkg/serviceaccount"
-
 	"github.com/mootkube/moot/gossip"
-	"github.com/mootkube/moot/node/backup"
-	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/node/pki/rotation"
 )
 
 func TestFullRotationNeedsAllMembers(t *testing.T) {
@@ -30,48 +25,31 @@ func TestFullRotationNeedsAllMembers(t *testing.T) {
 	}
 }
 
-// newTokenSecret creates keys, and a stored Secret with a token that upstream signed with them.
-func newTokenSecret(t *testing.T) (pki.Material, string) {
-	t.Helper()
-	material, err := pki.NewMaterial(time.Now())
+// A rotation advances on the confirmation of a machine that is in the member list.
+func TestRotationKnowsThisMachine(t *testing.T) {
+	a := newAlone(t)
+	if err := a.register(t.Context(), a.replica, a.member); err != nil {
+		t.Fatal(err)
+	}
+	runner, err := a.rotation(a.replica, a.member, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	key, err := keyutil.ParsePrivateKeyPEM(material.ServiceAccountKey)
-	if err != nil {
-		t.Fatal(err)
+	if s, err := runner.Start(t.Context()); err != nil || s.Stage != rotation.StageTrust || len(s.Waiting) != 1 {
+		t.Fatalf("start: %+v, %v", s, err)
 	}
-	generator, err := serviceaccount.JWTTokenGenerator(serviceaccount.LegacyIssuer, key)
-	if err != nil {
-		t.Fatal(err)
-	}
-	public, private := serviceaccount.LegacyClaims(corev1.ServiceAccount{}, corev1.Secret{})
-	token, err := generator.GenerateToken(t.Context(), public, private)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return material, fmt.Sprintf(`{"apiVersion":"v1","kind":"Secret","metadata":{"name":"s"},"type":%q,"data":{"token":%q}}`,
-		corev1.SecretTypeServiceAccountToken, base64.StdEncoding.EncodeToString([]byte(token)))
-}
-
-func TestRestoreDropsStaleTokens(t *testing.T) {
-	_, old := newTokenSecret(t)
-	material, current := newTokenSecret(t)
-	db := runStore(t, t.TempDir())
-	for name, tt := range map[string]struct{ held, came, want string }{
-		"renewed": {held: current, came: old, want: current},
-		"deleted": {came: old},
-		"valid":   {came: current, want: current},
-	} {
-		key := "/registry/secrets/default/" + name
-		if tt.held != "" {
-			put(t, db, key, tt.held)
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { done <- runner.Run(ctx) }()
+	deadline := time.Now().Add(30 * time.Second)
+	for s := (rotation.Status{Stage: rotation.StageTrust}); s.Stage == rotation.StageTrust; {
+		if s, err = runner.Status(t.Context()); err != nil || time.Now().After(deadline) {
+			t.Fatalf("not moved on: %+v, %v", s, err)
 		}
-		if err := mergeKey(t.Context(), db, material, []byte(key), []byte(tt.came), &restoreReport{}); err != nil {
-			t.Fatal(err)
-		}
-		if got := content(t, db)[key]; got == "" || backup.Token([]byte(got)) != backup.Token([]byte(tt.want)) || strings.Contains(got, `"token"`) != (tt.want != "") {
-			t.Errorf("%s: %s", name, got)
-		}
+		wake.Sleep(t.Context(), 10*time.Millisecond)
+	}
+	cancel()
+	if err := <-done; err != nil {
+		t.Error(err)
 	}
 }

@@ -18,8 +18,10 @@ import (
 	"github.com/mootkube/moot/gossip/ping"
 	"github.com/mootkube/moot/gossip/primary"
 	"github.com/mootkube/moot/node/atomicfile"
+	"github.com/mootkube/moot/node/config"
 	"github.com/mootkube/moot/node/fence"
 	"github.com/mootkube/moot/node/join"
+	"github.com/mootkube/moot/node/lockout"
 	"github.com/mootkube/moot/node/once"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/sched"
@@ -42,23 +44,23 @@ type runOnce struct {
 // openRunOnce loads the state and starts nothing. The replica's gossip agent must exist before the
 // result runs.
 func (n *Node) openRunOnce(r *replica, self primary.Member, cluster string) (*runOnce, error) {
-	settings, file := &n.cfg.RunOnce, filepath.Join(n.cfg.DataDir, primaryFile)
+	settings, file := &n.cfg.RunOnce, filepath.Join(n.cfg.DataDir, config.PrimaryFile)
 	state, err := loadPrimary(file)
 	if err != nil {
 		return nil, err
 	}
-	witness, err := settings.witness(cluster)
+	witness, err := settings.WitnessClient(cluster)
 	if err != nil {
 		return nil, err
 	}
 	locks, err := once.OpenLocks(once.LocksConfig{
-		FenceDir: n.cfg.fenceDir(), PinsFile: filepath.Join(n.cfg.DataDir, pinsFile), Lease: settings.Lease, Reset: settings.FenceReset,
+		FenceDir: n.cfg.FenceDir(), PinsFile: filepath.Join(n.cfg.DataDir, config.PinsFile), Lease: settings.Lease, Reset: settings.FenceReset,
 	})
 	if err != nil {
 		return nil, err
 	}
 	return &runOnce{locks: locks, agent: primary.New(primary.Config{
-		Self: self, TieBreaker: settings.tieBreaker(), Witness: witness, Fence: locks, Clock: fence.Now, Log: n.log,
+		Self: self, TieBreaker: settings.Tie(), Witness: witness, Fence: locks, Clock: fence.Now, Log: n.log,
 		State: state, Save: func(s primary.State) error { return savePrimary(file, s) },
 		Upstream: func() (string, <-chan struct{}) { return r.agent.Upstream() },
 		Dial: func(ctx context.Context, name string) (net.Conn, error) {
@@ -120,7 +122,7 @@ func (n *Node) primaryComponent(r *replica) component {
 // voters returns all members, and the names of those whose version has no primary component.
 func voters(list []gossip.MemberRecord) (members []primary.Member, older []string) {
 	for _, m := range list {
-		members = append(members, primary.Member{Name: m.Name, ID: machineKey(m.Machine)})
+		members = append(members, primary.Member{Name: m.Name, ID: lockout.Key(m.Machine)})
 		if !m.RunOnce {
 			older = append(older, m.Name)
 		}

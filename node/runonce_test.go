@@ -11,6 +11,7 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/primary"
+	"github.com/mootkube/moot/node/config"
 )
 
 // Every later version must be able to read this format.
@@ -19,7 +20,7 @@ const storedPrimary = `{"promised":{"number":7,"leader":"a"},"record":{"term":{"
 "absent":[{"name":"n2","id":"b"}],"parked":[{"name":"n3","id":"c","identities":["ns/db-0"]}]}}`
 
 func TestPrimaryFile(t *testing.T) {
-	file := filepath.Join(t.TempDir(), primaryFile)
+	file := filepath.Join(t.TempDir(), config.PrimaryFile)
 	if state, err := loadPrimary(file); err != nil || !reflect.DeepEqual(state, primary.State{}) {
 		t.Errorf("a directory of an older version: %+v, %v", state, err)
 	}
@@ -52,34 +53,5 @@ func TestOlderMembersAreNamed(t *testing.T) {
 	members, older := voters([]gossip.MemberRecord{{Name: "n1", Machine: "a", RunOnce: true}, {Name: "n2", Machine: "b"}})
 	if len(members) != 2 || !slices.Equal(older, []string{"n2"}) {
 		t.Errorf("members %v, older %v", members, older)
-	}
-}
-
-func TestRunOnceSettings(t *testing.T) {
-	const token = "a-token-of-enough-characters"
-	for _, tt := range []struct {
-		c    RunOnceConfig
-		want string
-	}{
-		{RunOnceConfig{}, "tie-breaker leader"},
-		{RunOnceConfig{Witness: "192.0.2.30", WitnessToken: token}, "tie-breaker witness"},
-		{RunOnceConfig{Witness: "192.0.2.30", WitnessToken: token, TieBreaker: "node:n1"}, "tie-breaker node:n1"},
-		{RunOnceConfig{TieBreaker: primary.TieWitness}, "needs --witness"},
-		{RunOnceConfig{Witness: "192.0.2.30"}, "--witness-token-file"},
-		{RunOnceConfig{WitnessToken: token}, "token needs --witness"},
-		{RunOnceConfig{Witness: "https://192.0.2.30/", WitnessToken: token}, "HOST:PORT"},
-		{RunOnceConfig{Lease: time.Second}, "--run-lease 1s"},
-		{RunOnceConfig{FenceReset: "/dev/watchdog99"}, "no such device"},
-	} {
-		if tt.c.Lease == 0 {
-			tt.c.Lease = defaultRunLease
-		}
-		got := "tie-breaker " + string(tt.c.tieBreaker())
-		if err := tt.c.validate(); err != nil {
-			got = err.Error()
-		}
-		if !strings.Contains(got, tt.want) {
-			t.Errorf("%+v: %s; want %s", tt.c, got, tt.want)
-		}
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/mootkube/moot/gossip"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/dns"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/net/announce"
@@ -18,6 +20,7 @@ import (
 	"github.com/mootkube/moot/node/net/ports"
 	"github.com/mootkube/moot/node/net/proxy"
 	"github.com/mootkube/moot/node/pki"
+	"github.com/mootkube/moot/node/preflight"
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
@@ -32,13 +35,13 @@ func dnsService() types.NamespacedName { return dns.Service() }
 // channel receives the chosen implementation once.
 func (n *Node) proxyComponent(keys *pki.Bundle, agent *gossip.Agent) (component, <-chan proxy.Serving, error) {
 	cfg := proxy.DefaultConfig()
-	cfg.NodeName, cfg.NodeIPs, cfg.ClusterCIDRs = n.cfg.NodeName, n.cfg.nodeIPs(), n.cfg.ClusterCIDR.All()
+	cfg.NodeName, cfg.NodeIPs, cfg.ClusterCIDRs = n.cfg.NodeName, n.cfg.NodeIPs(), n.cfg.ClusterCIDR.All()
 	cfg.Kubeconfig, cfg.PodKubeconfig, cfg.Mode, cfg.Log = keys.Proxy, keys.Admin, n.cfg.ServiceProxy, n.log
-	cfg.XDP, cfg.Memory = n.cfg.ServiceXDP, MemoryBytes()
+	cfg.XDP, cfg.Memory = n.cfg.ServiceXDP, preflight.MemoryBytes()
 	cfg.Overlay = mootnet.Links()
 	var api []netip.AddrPort
-	for _, ip := range n.cfg.nodeIPs() {
-		api = append(api, netip.AddrPortFrom(ip, n.cfg.apiAddr().Port()))
+	for _, ip := range n.cfg.NodeIPs() {
+		api = append(api, netip.AddrPortFrom(ip, n.cfg.APIAddr().Port()))
 	}
 	cfg.NodeLocal = []balance.NodeLocalService{{Service: apiService(), Own: api, Serving: true}, {Service: dnsService()}}
 	cfg.Unreachable = func() map[string]proxy.Reachability { return unreachableMembers(agent.Members()) }
@@ -53,7 +56,7 @@ func (n *Node) proxyComponent(keys *pki.Bundle, agent *gossip.Agent) (component,
 		changed, cancel := agent.Subscribe()
 		defer cancel()
 		return p.Run(ctx, changed, func(s proxy.Serving) {
-			n.board.update(func(st *Status) { st.Services = s })
+			n.board.update(func(st *control.Status) { st.Services = s })
 			serving <- s
 			ready()
 		})
@@ -63,10 +66,10 @@ func (n *Node) proxyComponent(keys *pki.Bundle, agent *gossip.Agent) (component,
 // portsComponent reserves this node's ports for LoadBalancer Services.
 func (n *Node) portsComponent(keys *pki.Bundle) (component, error) {
 	cfg := ports.Config{
-		Mode: n.cfg.loadBalancer(), NodeName: n.cfg.NodeName, NodeIPs: n.cfg.nodeIPs(), Log: n.log,
+		Mode: n.cfg.LoadBalancerMode(), NodeName: n.cfg.NodeName, NodeIPs: n.cfg.NodeIPs(), Log: n.log,
 		Kubeconfig: keys.Admin, // a kubelet may not read other Nodes
 	}
-	for _, number := range []int{n.cfg.APIPort, n.cfg.Port, kubeletPort, n.cfg.OverlayPort, n.cfg.EncryptionPort} {
+	for _, number := range []int{n.cfg.APIPort, n.cfg.Port, config.KubeletPort, n.cfg.OverlayPort, n.cfg.EncryptionPort} {
 		for _, protocol := range []corev1.Protocol{corev1.ProtocolTCP, corev1.ProtocolUDP} {
 			cfg.Never = append(cfg.Never, loadbalancer.Port{Protocol: protocol, Number: int32(number)}) //nolint:gosec // Validate bounds ports
 		}

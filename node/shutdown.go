@@ -60,7 +60,7 @@ func (n *Node) shutDown(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	if err == nil {
 		err = shutdown.Run(ctx, shutdown.Config{
 			Node: n.cfg.NodeName, Client: client, Log: n.log,
-			RuntimeSocket: cmp.Or(n.cfg.externalRuntime(), n.cfg.RuntimeSocket()), KubeletDir: kubelet.DefaultConfig().RootDir,
+			RuntimeSocket: cmp.Or(n.cfg.ExternalRuntime(), n.cfg.RuntimeSocket()), KubeletDir: kubelet.DefaultConfig().RootDir,
 			Alone: !slices.ContainsFunc(r.agent.Members(), func(m gossip.Member) bool { return m.Live() && !m.Self }),
 		})
 	}

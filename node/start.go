@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/mootkube/moot/node/control"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/sched"
 )
@@ -27,7 +29,7 @@ const (
 )
 
 // startAll creates all components and starts them in the order that ARCHITECTURE.md describes.
-func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *replica, m *membership) error {
+func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *replica, m *datadir.Membership) error {
 	exits := sched.CatchExits()
 	etcdComponent, err := n.etcdComponent(r.db)
 	if err != nil {
@@ -94,14 +96,14 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 		return err
 	}
 	served := m.Kubernetes
-	n.board.setFillStatus(func(s *Status) {
+	n.board.setFillStatus(func(s *control.Status) {
 		r.fillStatus(s)
 		members := r.agent.Members()
 		s.Encryption = pods.encrypted()
-		s.Advice = adviceAlone(members, n.cfg.peerAddr(), time.Now())
+		s.Advice = adviceAlone(members, n.cfg.PeerAddr(), time.Now())
 		s.RunOnce = new(oncePods.Status())
 		s.Warnings = slices.Concat(s.Warnings, s.RunOnce.Warnings)
-		s.Warnings = append(s.Warnings, warnExpiring(n.cfg.pkiDir(), s.Started, time.Now())...)
+		s.Warnings = append(s.Warnings, warnExpiring(n.cfg.PKIDir(), s.Started, time.Now())...)
 		for _, w := range []string{warnOlder(members), warnNoPings(s.Members), n.warnKubernetes(served, m), warnPolicies()} {
 			if w != "" {
 				s.Warnings = append(s.Warnings, w)
@@ -124,10 +126,11 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 			return err
 		}
 	}
-	n.control.open(n.controls(keys, r, m, rotation))
+	n.control.Open(n.controls(keys, r, m, rotation))
+	conflicts, orphans := n.mergeComponents(r, admin)
 	// The pod network needs the kubelet to register the Node and the controllers to assign its pod
 	// CIDR, so these components become ready together.
-	if err := s.start(ctx, leaderComponent, n.conflictComponent(keys, r), n.orphanComponent(r), proxyComponent, policyComponent, portsComponent, networkComponent, n.dnsComponent(keys, r.agent, pods), volumeComponent, roleComponent, kubeletComponent); err != nil {
+	if err := s.start(ctx, leaderComponent, conflicts, orphans, proxyComponent, policyComponent, portsComponent, networkComponent, n.dnsComponent(keys, r.agent, pods), volumeComponent, roleComponent, kubeletComponent); err != nil {
 		return err
 	}
 	return s.start(ctx, announceComponent, untaintComponent)

@@ -3,10 +3,12 @@ package node
 import (
 	"fmt"
 	"testing"
+
+	"github.com/mootkube/moot/node/control"
 )
 
 func TestBoardIsReadyWithAllComponents(t *testing.T) {
-	b := board{status: Status{Reason: "starting"}}
+	b := board{status: control.Status{Reason: "starting"}}
 	check := func(when, want string) {
 		t.Helper()
 		s := b.read()

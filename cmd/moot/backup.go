@@ -8,11 +8,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/api"
+	"github.com/mootkube/moot/node/backup"
+	"github.com/mootkube/moot/node/config"
 )
 
 func newBackup() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	cmd := &cobra.Command{
 		Use:   "backup FILE",
 		Short: "Back up the state of the running cluster to a file",
@@ -59,7 +61,7 @@ func writeProgress() func(int64) {
 }
 
 func newRestore() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var living, dry, newKeys bool
 	cmd := &cobra.Command{
 		Use:   "restore FILE",
@@ -99,7 +101,7 @@ A damaged or truncated file is rejected before anything is written.`,
 			if err := opts.completeName(); err != nil {
 				return err
 			}
-			done, err := node.RestoreBackup(cmd.Context(), opts.Config, args[0], newKeys, say)
+			done, err := backup.Restore(cmd.Context(), backup.Target{DataDir: opts.DataDir, NodeName: opts.NodeName, Kubernetes: api.Minor()}, args[0], newKeys, say)
 			if err != nil {
 				return err
 			}

@@ -7,11 +7,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/preflight"
 )
 
 func newCheck() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var output string
 	cmd := &cobra.Command{
 		Use:   "check",
@@ -28,7 +29,7 @@ Nothing is changed. The exit status is 1 if a node could not start.`,
 				return err
 			}
 			_, err := opts.settle(cmd.Context(), cmd.Flags())
-			findings := append(settingFindings(err), node.Check(opts.Config)...)
+			findings := append(settingFindings(err), preflight.Check(opts.Config)...)
 			if output == "json" {
 				if err := printJSON(findings); err != nil {
 					return err
@@ -41,7 +42,7 @@ Nothing is changed. The exit status is 1 if a node could not start.`,
 					}
 				}
 			}
-			if node.Failed(findings) != nil {
+			if preflight.Failed(findings) != nil {
 				return exitError(1)
 			}
 			return nil
@@ -53,13 +54,13 @@ Nothing is changed. The exit status is 1 if a node could not start.`,
 }
 
 // settingFindings returns one finding for each error in the settings.
-func settingFindings(err error) []node.Finding {
+func settingFindings(err error) []preflight.Finding {
 	if err == nil {
-		return []node.Finding{{Name: "settings", Severity: node.OK, Detail: "can be used"}}
+		return []preflight.Finding{{Name: "settings", Severity: preflight.OK, Detail: "can be used"}}
 	}
-	var all []node.Finding
+	var all []preflight.Finding
 	for line := range strings.SplitSeq(err.Error(), "\n") {
-		all = append(all, node.Finding{Name: "settings", Severity: node.Fail, Detail: line})
+		all = append(all, preflight.Finding{Name: "settings", Severity: preflight.Fail, Detail: line})
 	}
 	return all
 }

@@ -11,11 +11,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
 )
 
 func newConflicts() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var output string
 	var all, secrets bool
 	cmd := &cobra.Command{
@@ -56,8 +57,8 @@ complete values. Values of Secrets are shown only with --show-secrets.`,
 }
 
 // printConflicts writes a table of conflicts and the number of omitted ones.
-func printConflicts(out io.Writer, list []node.Conflict, all bool) error {
-	shown := slices.DeleteFunc(slices.Clone(list), func(c node.Conflict) bool { return c.Observed && !all })
+func printConflicts(out io.Writer, list []control.Conflict, all bool) error {
+	shown := slices.DeleteFunc(slices.Clone(list), func(c control.Conflict) bool { return c.Observed && !all })
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	if len(shown) > 0 {
 		fmt.Fprintln(w, "WRITTEN\tOBJECT\tFIELD\tRULE\tLOST\tKEPT")

@@ -4,21 +4,21 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/control"
 )
 
 func TestPrintConflicts(t *testing.T) {
-	word := node.Conflict{Key: "/registry/configmaps/d/c", Path: ".data.word"}
-	status := node.Conflict{Key: "/registry/pods/d/p", Path: ".status", Observed: true}
+	word := control.Conflict{Key: "/registry/configmaps/d/c", Path: ".data.word"}
+	status := control.Conflict{Key: "/registry/pods/d/p", Path: ".status", Observed: true}
 	for name, c := range map[string]struct {
-		list []node.Conflict
+		list []control.Conflict
 		all  bool
 		want []string // the prefix of each line
 	}{
 		"none":          {nil, false, []string{"no conflicts"}},
-		"only observed": {[]node.Conflict{status, status}, false, []string{"no conflicts", "and 2 that controllers"}},
-		"left out":      {[]node.Conflict{status, word}, false, []string{"WRITTEN", "0001-01-01", "and 1 that controllers"}},
-		"all":           {[]node.Conflict{status, word}, true, []string{"WRITTEN", "0001-01-01", "0001-01-01"}},
+		"only observed": {[]control.Conflict{status, status}, false, []string{"no conflicts", "and 2 that controllers"}},
+		"left out":      {[]control.Conflict{status, word}, false, []string{"WRITTEN", "0001-01-01", "and 1 that controllers"}},
+		"all":           {[]control.Conflict{status, word}, true, []string{"WRITTEN", "0001-01-01", "0001-01-01"}},
 	} {
 		var out strings.Builder
 		if err := printConflicts(&out, c.list, c.all); err != nil {

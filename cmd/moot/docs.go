@@ -10,7 +10,8 @@ import (
 	"github.com/spf13/cobra/doc"
 	"github.com/spf13/pflag"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/version"
 )
 
 // newDocs returns the hidden command that packages/build uses.
@@ -24,7 +25,7 @@ existing directory. SOURCE_DATE_EPOCH sets the date in the manual pages.`,
 		Hidden: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			cmd.Root().DisableAutoGenTag = true // the tag contains today's date
-			header := doc.GenManHeader{Section: "1", Source: "Moot " + node.Version, Manual: "Moot"}
+			header := doc.GenManHeader{Section: "1", Source: "Moot " + version.Moot, Manual: "Moot"}
 			if err := doc.GenManTree(cmd.Root(), &header, args[0]); err != nil {
 				return fmt.Errorf("write manual pages: %w", err)
 			}
@@ -59,7 +60,7 @@ var exampleValues = map[string]string{
 func exampleConfig() string {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	flags.SortFlags = false
-	(&options{Config: node.DefaultConfig()}).addFlags(flags)
+	(&options{Config: config.Default()}).addFlags(flags)
 	var b strings.Builder
 	b.WriteString(`# Settings of moot up, for ` + defaultConfigFile + `.
 # The values are the defaults, or examples where there is none.

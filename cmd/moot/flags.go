@@ -12,7 +12,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
+	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/textfile"
 )
@@ -22,7 +24,7 @@ const defaultConfigFile = "/etc/moot/config.yaml"
 // options holds a node's settings from the command line, the environment and the configuration
 // file.
 type options struct {
-	node.Config
+	config.Config
 	configFile       string
 	tokenFile        string
 	witnessTokenFile string
@@ -87,7 +89,7 @@ func (o *options) addSomeFlags(flags *pflag.FlagSet, shown ...string) {
 }
 
 // settle loads a node's settings from all sources and returns all their errors; see
-// [node.Config.Settle]. It also erases tokens from the process's arguments.
+// [config.Config.Settle]. It also erases tokens from the process's arguments.
 func (o *options) settle(ctx context.Context, flags *pflag.FlagSet) (*slog.Logger, error) {
 	o.Token = hideToken(os.Args, o.Token)
 	o.RunOnce.WitnessToken = hideFlag(os.Args, "--witness-token", o.RunOnce.WitnessToken)
@@ -121,7 +123,7 @@ func (o *options) load(flags *pflag.FlagSet) error {
 
 // loadToken reads the token file unless the token was set directly. A member needs no token.
 func (o *options) loadToken() error {
-	if o.IsMember() {
+	if datadir.IsMember(o.DataDir) {
 		return nil
 	}
 	if o.Token == "" && o.tokenFile != "" {
@@ -184,7 +186,7 @@ func isTerminal(file *os.File) bool {
 }
 
 // client returns a client for the daemon on this machine.
-func (o *options) client() node.Client { return node.Client{Socket: o.StatusSocket()} }
+func (o *options) client() control.Client { return control.Client{Socket: o.StatusSocket()} }
 
 // completeName fills in the node name for commands that need no node address.
 func (o *options) completeName() error {

@@ -9,7 +9,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/preflight"
 )
 
 // load reads settings from a command line and a configuration file.
@@ -20,7 +21,7 @@ func load(t *testing.T, file string, args ...string) (options, error) {
 	if err := os.WriteFile(path, []byte(file), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	opts.DataDir = dir
 	flags := pflag.NewFlagSet("up", pflag.ContinueOnError)
 	opts.addFlags(flags)
@@ -103,7 +104,7 @@ func TestSettle(t *testing.T) {
 	if err := os.WriteFile(path, []byte("node-name: N 1\nlog-level: loud\nport: x\ndata-dir: "+t.TempDir()+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	flags := pflag.NewFlagSet("check", pflag.ContinueOnError)
 	opts.addFlags(flags)
 	if err := flags.Parse([]string{"--config", path, "--join", "192.0.2.1:7443", "--node-ip", "192.0.2.10", "--kubelet-arg", "node-labels=a b=c"}); err != nil {
@@ -115,7 +116,9 @@ func TestSettle(t *testing.T) {
 		t.Errorf("%d findings, want 6: %v", len(findings), findings)
 	}
 	for _, want := range []string{"--node-ip 192.0.2.10: no interface", ":3: port: ", `--log-level "loud"`, "--join needs a token", `--node-name "N 1"`, "invalid node labels"} {
-		if !slices.ContainsFunc(findings, func(f node.Finding) bool { return f.Severity == node.Fail && strings.Contains(f.Detail, want) }) {
+		if !slices.ContainsFunc(findings, func(f preflight.Finding) bool {
+			return f.Severity == preflight.Fail && strings.Contains(f.Detail, want)
+		}) {
 			t.Errorf("%v: lacks %s", findings, want)
 		}
 	}

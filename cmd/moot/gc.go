@@ -8,7 +8,7 @@ import (
 	"runtime/metrics"
 	"time"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/preflight"
 )
 
 // activity is how much the daemon allocates. An idle daemon should be small, and a busy
@@ -102,7 +102,7 @@ func paceGC(ctx context.Context) {
 	if os.Getenv("GOGC") != "" {
 		return
 	}
-	memory := node.MemoryBytes()
+	memory := preflight.MemoryBytes()
 	samples := []metrics.Sample{{Name: "/gc/cycles/automatic:gc-cycles"}, {Name: "/gc/heap/allocs:bytes"}, {Name: "/gc/heap/live:bytes"}}
 	read := func() (cycles, allocated, live uint64) {
 		metrics.Read(samples)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
 	"github.com/mootkube/moot/node/runtime"
 )
 
@@ -35,7 +35,7 @@ func atLeastOne(missing string) cobra.PositionalArgs {
 }
 
 func newImageList() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var output string
 	cmd := &cobra.Command{
 		Use:     "ls",
@@ -85,7 +85,7 @@ func yesNo(b bool) string {
 }
 
 func newImageRemove() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var force bool
 	cmd := &cobra.Command{
 		Use:     "rm IMAGE...",

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
 	"github.com/mootkube/moot/node/runtime"
 )
 
@@ -18,7 +18,7 @@ import (
 const someSkipped = exitError(2)
 
 func newImageImport() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var name string
 	cmd := &cobra.Command{
 		Use:   "import FILE...",

@@ -10,7 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/pki/rotation"
 )
 
@@ -25,7 +26,7 @@ func newKeys() *cobra.Command {
 }
 
 func newKeysRotate() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var wait, all bool
 	var grace time.Duration
 	cmd := &cobra.Command{
@@ -82,7 +83,7 @@ const (
 )
 
 // waitForRotation prints the rotation's progress until it ends.
-func waitForRotation(ctx context.Context, client node.Client, began rotation.Status) error {
+func waitForRotation(ctx context.Context, client control.Client, began rotation.Status) error {
 	line, last := rotationLine(began), ""
 	lastPrinted, answered := time.Now(), time.Now()
 	tick := time.NewTicker(250 * time.Millisecond)
@@ -136,7 +137,7 @@ func printAffected(s rotation.Status) {
 }
 
 func newKeysStatus() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var output string
 	cmd := &cobra.Command{
 		Use:     "status",

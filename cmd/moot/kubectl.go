@@ -23,7 +23,7 @@ import (
 	"k8s.io/kubectl/pkg/cmd/plugin"
 	"k8s.io/kubectl/pkg/cmd/util"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
 	"github.com/mootkube/moot/node/failover"
 )
 
@@ -146,7 +146,7 @@ func defaultKubeconfig(own bool) string {
 			return ""
 		}
 	}
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	flags := pflag.NewFlagSet("kubectl", pflag.ContinueOnError)
 	opts.addFlags(flags)
 	if err := opts.load(flags); err != nil {

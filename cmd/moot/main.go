@@ -20,15 +20,15 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/mootkube/moot/cmd/moot-shim/helper"
-	"github.com/mootkube/moot/node"
 	"github.com/mootkube/moot/node/kubeversion"
+	"github.com/mootkube/moot/node/version"
 )
 
 func main() {
 	if helper.Run() {
 		return
 	}
-	kubeversion.AddBuild("moot-" + node.Version)
+	kubeversion.AddBuild("moot-" + version.Moot)
 	if filepath.Base(os.Args[0]) == "kubectl" {
 		os.Exit(runKubectl(os.Args[1:], false))
 	}

@@ -6,11 +6,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/datadir"
 )
 
 func newLeave() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	cmd := &cobra.Command{
 		Use:   "leave",
 		Short: "Remove this node from the cluster",
@@ -30,7 +31,7 @@ to rejoin. To stop a node temporarily, stop the daemon instead.`,
 			if err := opts.client().Leave(cmd.Context(), say); err != nil {
 				return err
 			}
-			if err := node.AwaitStop(cmd.Context(), opts.DataDir); err != nil {
+			if err := datadir.AwaitStop(cmd.Context(), opts.DataDir); err != nil {
 				return err
 			}
 			if opts.HasKeys() {
@@ -45,7 +46,7 @@ to rejoin. To stop a node temporarily, stop the daemon instead.`,
 }
 
 func newRemove() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "remove NODE...",

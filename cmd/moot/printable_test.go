@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/control"
 )
 
 func TestPrintable(t *testing.T) {
@@ -47,7 +47,7 @@ func TestPrintable(t *testing.T) {
 }
 
 func TestPrintableWhole(t *testing.T) {
-	var s node.Status
+	var s control.Status
 	const odd = `{"node":"\u001b","started":"2026-01-02T03:04:05Z","warnings":["\u001b"],"members":[{"name":"\u001b"}],"rotation":{"by":"\u001b"}}`
 	if err := json.Unmarshal([]byte(odd), &s); err != nil {
 		t.Fatal(err)
@@ -61,7 +61,7 @@ func TestPrintableWhole(t *testing.T) {
 	if !s.Started.Equal(time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)) {
 		t.Errorf("a time became %s", s.Started)
 	}
-	list := printable([]node.Conflict{{Key: "\x1b", Lost: json.RawMessage("\"\u202e\"")}})
+	list := printable([]control.Conflict{{Key: "\x1b", Lost: json.RawMessage("\"\u202e\"")}})
 	if list[0].Key != `\x1b` || string(list[0].Lost) != `"\u202e"` {
 		t.Errorf("%+v", list[0])
 	}

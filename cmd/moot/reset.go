@@ -12,11 +12,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
+	"github.com/mootkube/moot/node/datadir"
+	"github.com/mootkube/moot/node/reset"
 )
 
 func newReset() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var r resetRun
 	cmd := &cobra.Command{
 		Use:   "reset",
@@ -59,7 +62,7 @@ in an external runtime that the node used (container-runtime-endpoint). Also kep
 
 // resetRun is the state of one run of moot reset.
 type resetRun struct {
-	node.Reset
+	reset.Node
 	yes, dryRun bool
 
 	pid     int    // of the daemon, 0 if none runs
@@ -111,9 +114,9 @@ func (r *resetRun) run(ctx context.Context, in io.Reader, out io.Writer) error {
 
 // inspect finds the daemon, its systemd service and the number of live members.
 func (r *resetRun) inspect(ctx context.Context) {
-	if r.pid = node.DaemonPID(r.Config.DataDir); r.pid != 0 {
+	if r.pid = datadir.DaemonPID(r.Config.DataDir); r.pid != 0 {
 		r.service = serviceOf(ctx, r.pid)
-		if status, err := node.FetchStatus(ctx, r.Config.StatusSocket()); err == nil {
+		if status, err := control.FetchStatus(ctx, r.Config.StatusSocket()); err == nil {
 			for _, m := range status.Members {
 				if m.Live() && !m.Self {
 					r.others++
@@ -148,7 +151,7 @@ func (r *resetRun) leave(ctx context.Context) error {
 	if !r.leaves() {
 		return nil
 	}
-	if err := (node.Client{Socket: r.Config.StatusSocket()}).Leave(ctx, say); err != nil {
+	if err := (control.Client{Socket: r.Config.StatusSocket()}).Leave(ctx, say); err != nil {
 		return fmt.Errorf("leave the cluster: %w; to remove this node regardless, stop its daemon and run moot reset again, then moot remove %s on another member", err, r.Config.MemberName())
 	}
 	return nil
@@ -161,7 +164,7 @@ func (r *resetRun) stop(ctx context.Context) error {
 		}
 	}
 	// A daemon that left the cluster exits by itself.
-	if pid := node.DaemonPID(r.Config.DataDir); pid != 0 && !r.leaves() {
+	if pid := datadir.DaemonPID(r.Config.DataDir); pid != 0 && !r.leaves() {
 		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("stop the daemon: %w", err)
 		}
@@ -169,7 +172,7 @@ func (r *resetRun) stop(ctx context.Context) error {
 	if r.pid == 0 {
 		return nil
 	}
-	return node.AwaitStop(ctx, r.Config.DataDir)
+	return datadir.AwaitStop(ctx, r.Config.DataDir)
 }
 
 func confirm(in io.Reader, out io.Writer) error {

@@ -11,10 +11,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
 )
 
 func newStatus() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var output string
 	cmd := &cobra.Command{
 		Use:   "status",
@@ -29,8 +31,8 @@ number of merge conflicts. The exit status is 1 if this node is not ready.`,
 			if err := opts.load(cmd.Flags()); err != nil {
 				return err
 			}
-			s, err := node.FetchStatus(cmd.Context(), opts.StatusSocket())
-			if errors.Is(err, node.ErrNotRunning) && opts.HasLeft() {
+			s, err := control.FetchStatus(cmd.Context(), opts.StatusSocket())
+			if errors.Is(err, control.ErrNotRunning) && opts.HasLeft() {
 				return node.ErrLeft
 			}
 			if err != nil {
@@ -58,7 +60,7 @@ number of merge conflicts. The exit status is 1 if this node is not ready.`,
 }
 
 // printStatus prints the text output of moot status, one labelled line per fact.
-func printStatus(s node.Status) {
+func printStatus(s control.Status) {
 	state := "ready"
 	if !s.Ready {
 		state = "not ready: " + s.Reason
@@ -97,7 +99,7 @@ func printStatus(s node.Status) {
 }
 
 // printCluster prints this node's view of the cluster.
-func printCluster(s node.Status) {
+func printCluster(s control.Status) {
 	live := 0
 	for i := range s.Members {
 		if s.Members[i].Live() {
@@ -136,7 +138,7 @@ func printCluster(s node.Status) {
 
 // lostPods returns status lines about the pods of lost nodes: how many will be replaced, and how
 // many wait, why and for how long.
-func lostPods(s node.Status, now time.Time) (lines []string) {
+func lostPods(s control.Status, now time.Time) (lines []string) {
 	if s.Leading == nil {
 		for i := range s.Members {
 			if state := s.Members[i].State; (state == "dead" || state == "stalled") && s.Leader != "" {
@@ -171,7 +173,7 @@ func lostPods(s node.Status, now time.Time) (lines []string) {
 
 // scalingLines returns status lines about autoscaling: the size of each node group, and the
 // machines that are being added or removed.
-func scalingLines(s *node.Scaling, now time.Time) (lines []string) {
+func scalingLines(s *control.Scaling, now time.Time) (lines []string) {
 	if s == nil {
 		return nil
 	}
@@ -204,7 +206,7 @@ func scalingLines(s *node.Scaling, now time.Time) (lines []string) {
 	return lines
 }
 
-func printMembers(members []node.MemberStatus) {
+func printMembers(members []control.MemberStatus) {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "\nMEMBER\tADDRESS\tSTATE\tSINCE\tREPLICATES\tBEHIND\tAHEAD\tCLOCK\tVERSION")
 	for i := range members {
@@ -242,7 +244,7 @@ func printMembers(members []node.MemberStatus) {
 }
 
 // replicationDirection describes in which direction changes flow between this node and a member.
-func replicationDirection(m *node.MemberStatus) string {
+func replicationDirection(m *control.MemberStatus) string {
 	switch {
 	case m.Follows && m.Followed:
 		return "both ways"

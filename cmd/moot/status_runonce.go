@@ -5,11 +5,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/control"
 )
 
 // sideLine describes whether this side of the cluster may run workloads that must not run twice.
-func sideLine(s *node.RunOnceStatus) string {
+func sideLine(s *control.RunOnceStatus) string {
 	switch {
 	case !s.Enforced:
 		return "not decided, so StatefulSets and Jobs may run twice in a partition: " + s.Why
@@ -25,7 +25,7 @@ func sideLine(s *node.RunOnceStatus) string {
 
 // onceLines returns status lines about the pods that must not run twice: running, pinned,
 // frozen, stopped and waiting.
-func onceLines(s *node.RunOnceStatus) (lines []string) {
+func onceLines(s *control.RunOnceStatus) (lines []string) {
 	if s.Running > 0 {
 		lines = append(lines, fmt.Sprintf("%d running here that must not run twice", s.Running))
 	}
@@ -51,7 +51,7 @@ func onceLines(s *node.RunOnceStatus) (lines []string) {
 	return lines
 }
 
-func printRunOnce(s *node.RunOnceStatus) {
+func printRunOnce(s *control.RunOnceStatus) {
 	if s == nil { // the daemon is starting, or runs an older version
 		return
 	}

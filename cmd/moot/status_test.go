@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/control"
 )
 
 func TestLostPods(t *testing.T) {
@@ -32,7 +32,7 @@ func TestLostPods(t *testing.T) {
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			var s node.Status
+			var s control.Status
 			if err := json.Unmarshal([]byte(tt.status), &s); err != nil {
 				t.Fatal(err)
 			}

@@ -9,7 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/join"
 )
 
@@ -30,8 +31,8 @@ the cluster's keys, so treat it like a password.`,
 }
 
 func newTokenCreate() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
-	var want node.NewToken
+	opts := options{Config: config.Default()}
+	var want control.NewToken
 	var output string
 	cmd := &cobra.Command{
 		Use:   "create",
@@ -93,7 +94,7 @@ func validity(t join.TokenInfo) string {
 }
 
 func newTokenList() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	var output string
 	cmd := &cobra.Command{
 		Use:     "list",
@@ -128,7 +129,7 @@ func newTokenList() *cobra.Command {
 	return cmd
 }
 
-func expiry(t node.ListedToken, now time.Time) string {
+func expiry(t control.ListedToken, now time.Time) string {
 	switch {
 	case t.Rotated:
 		return "keys were rotated"
@@ -149,7 +150,7 @@ func uses(t join.TokenInfo) string {
 }
 
 func newTokenRevoke() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	cmd := &cobra.Command{
 		Use:   "revoke ID...",
 		Short: "Revoke tokens",

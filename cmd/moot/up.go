@@ -12,10 +12,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/config"
 )
 
 func newUp() *cobra.Command {
-	opts := options{Config: node.DefaultConfig()}
+	opts := options{Config: config.Default()}
 	cmd := &cobra.Command{
 		Use:   "up",
 		Short: "Start a node in the foreground",

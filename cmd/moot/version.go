@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/version"
 )
 
 func newVersion() *cobra.Command {
@@ -16,7 +16,7 @@ func newVersion() *cobra.Command {
 		Example: "  moot version\n  moot version -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
-			v := node.ReadVersions()
+			v := version.Read()
 			switch output {
 			case "json":
 				return printJSON(v)

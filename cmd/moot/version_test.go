@@ -6,7 +6,7 @@ import (
 
 	"k8s.io/component-base/metrics/legacyregistry"
 
-	"github.com/mootkube/moot/node"
+	"github.com/mootkube/moot/node/version"
 )
 
 // TestKubernetesVersion checks the version that a Kubernetes package read during its
@@ -16,7 +16,7 @@ func TestKubernetesVersion(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := node.ReadVersions().Kubernetes
+	want := version.Read().Kubernetes
 	for _, m := range metrics {
 		if m.GetName() != "kubernetes_build_info" {
 			continue

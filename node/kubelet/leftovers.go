@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/mootkube/moot/node/reset"
+	"github.com/mootkube/moot/node/leftover"
 )
 
 // podGroups are the cgroups that a kubelet creates for pods, one per cgroup driver.
@@ -38,7 +38,7 @@ func (c *Config) PodsDir() string { return filepath.Join(c.RootDir, "pods") }
 // credentials.
 func (c *Config) Made(dir string) func(name string) bool {
 	if dir != c.RootDir {
-		return reset.All
+		return leftover.All
 	}
 	return func(name string) bool { return slices.Contains(rootFiles, name) || slices.Contains(stateFiles, name) }
 }
@@ -62,12 +62,12 @@ func (c *Config) Serves() bool {
 
 // Leftovers lists what a kubelet leaves on the machine besides its directories: the cgroups of pods,
 // including orphaned processes.
-func Leftovers(cfg Config) ([]reset.Item, error) {
+func Leftovers(cfg Config) ([]leftover.Item, error) {
 	groups, err := cfg.podCgroups()
 	if err != nil || len(groups) == 0 {
 		return nil, err
 	}
-	return []reset.Item{{Name: "cgroups of pods: " + strings.Join(groups, ", "), Remove: func(ctx context.Context) error {
+	return []leftover.Item{{Name: "cgroups of pods: " + strings.Join(groups, ", "), Remove: func(ctx context.Context) error {
 		var errs []error
 		for _, dir := range groups {
 			errs = append(errs, removeCgroup(ctx, dir))
@@ -77,7 +77,7 @@ func Leftovers(cfg Config) ([]reset.Item, error) {
 }
 
 func (c *Config) podCgroups() ([]string, error) {
-	mounts, err := reset.MountsBelow("/sys/fs", reset.All)
+	mounts, err := leftover.MountsBelow("/sys/fs", leftover.All)
 	if err != nil {
 		return nil, err
 	}

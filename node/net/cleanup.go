@@ -14,10 +14,10 @@ import (
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 
+	"github.com/mootkube/moot/node/leftover"
 	"github.com/mootkube/moot/node/net/firewall"
 	"github.com/mootkube/moot/node/net/host"
 	"github.com/mootkube/moot/node/net/wireguard"
-	"github.com/mootkube/moot/node/reset"
 )
 
 // The interfaces and tables that the daemon creates on a host. "make accept-hosts" detects a
@@ -30,10 +30,10 @@ var (
 // Leftovers lists the leftovers of the agent and the plugin on this host: interfaces, addresses,
 // routes, firewall rules and files. It uses only the cluster CIDRs and the paths of cfg. Before
 // they are removed, pods must be gone or use another CNI plugin.
-func Leftovers(ctx context.Context, cfg Config) ([]reset.Item, error) {
-	var items []reset.Item
+func Leftovers(ctx context.Context, cfg Config) ([]leftover.Item, error) {
+	var items []leftover.Item
 	add := func(name string, remove func(context.Context) error) {
-		items = append(items, reset.Item{Name: name, Remove: remove})
+		items = append(items, leftover.Item{Name: name, Remove: remove})
 	}
 	devices, gateways, err := findDevices(cfg.ClusterCIDRs)
 	if err != nil {
@@ -73,7 +73,7 @@ func Leftovers(ctx context.Context, cfg Config) ([]reset.Item, error) {
 	for _, table := range tables {
 		add("nftables table "+table.Name+" ("+familyNames[table.Family]+")", func(context.Context) error { return removeTable(table) })
 	}
-	items = append(items, reset.File("pod network configuration", cfg.CNIConfFile)...)
+	items = append(items, leftover.File("pod network configuration", cfg.CNIConfFile)...)
 	if cacheFiles := cfg.cacheFiles(); len(cacheFiles) > 0 {
 		add(fmt.Sprintf("CNI cache files of %d pods in %s", len(cacheFiles), cfg.CNICacheDir), func(context.Context) error {
 			var errs []error

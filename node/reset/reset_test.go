@@ -9,297 +9,293 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/datadir"
+	"github.com/mootkube/moot/node/leftover"
 )
 
-func TestMountsBelow(t *testing.T) {
-	const mountinfo = `22 1 254:1 / / rw - ext4 /dev/vda1 rw
-30 22 0:26 / /var/lib/moot rw shared:1 - ext4 /dev/vdb1 rw
-31 30 0:27 / /var/lib/moot/volumes/my\040disk rw shared:1 - xfs /dev/vdc rw
-32 31 0:28 / /var/lib/moot/volumes/my\040disk/inner rw - nfs4 server:/export rw
-33 22 0:29 / /var/lib/mootish rw - tmpfs tmpfs rw
-34 22 0:30 / /var/lib/moot/theirs rw - tmpfs tmpfs rw
-`
-	var got []string
-	for _, m := range mountsBelow(mountinfo, "/var/lib/moot/", func(name string) bool { return name == "volumes" }) {
-		got = append(got, m.Path)
-	}
-	want := []string{"/var/lib/moot/volumes/my disk/inner", "/var/lib/moot/volumes/my disk"}
-	if !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
-	}
-}
-
-func TestSelfBound(t *testing.T) {
-	const mountinfo = `22 1 254:1 / / rw - ext4 /dev/vda1 rw
-30 22 254:2 /@lib /var/lib rw - btrfs /dev/vda2 rw
-31 30 254:2 /@lib/kubelet /var/lib/kubelet rw shared:1 - btrfs /dev/vda2 rw
-32 30 254:2 /@lib/other /var/lib/moot rw - btrfs /dev/vda2 rw
-33 22 0:29 / /srv rw - tmpfs tmpfs rw
-`
-	for dir, want := range map[string]bool{"/var/lib/kubelet": true, "/var/lib/moot": false, "/srv": false, "/opt": false} {
-		if got := selfBound(mountinfo, dir); got != want {
-			t.Errorf("%s is mounted on itself: %v, want %v", dir, got, want)
-		}
-	}
-}
-
-// inOwnMounts runs the rest of a test in a separate mount namespace. It returns false in the
+// onOwnMachine runs the rest of a test in namespaces that hide this machine's processes, mounts,
+// interfaces and firewall, so that a reset can only remove the test's. It returns false in the
 // original test process.
-func inOwnMounts(t *testing.T) bool {
+func onOwnMachine(t *testing.T) bool {
 	t.Helper()
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	const inside = "MOOT_TEST_MOUNTS"
-	if os.Getenv(inside) != "" {
-		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-			t.Fatal(err)
+	const inside = "MOOT_TEST_OWN_MACHINE"
+	if os.Getenv(inside) == "" {
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
+		cmd.Env = append(os.Environ(), inside+"=1")
+		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWNET}
+		if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
+			t.Errorf("%v\n%s", err, out)
 		}
-		return true
+		return false
 	}
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
-	cmd.Env = append(os.Environ(), inside+"=1")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
-	out, err := cmd.CombinedOutput()
-	if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
-		t.Errorf("%v\n%s", err, out)
+	mount(t, "", "/", "", unix.MS_REC|unix.MS_PRIVATE)
+	mount(t, "proc", "/proc", "proc", 0)
+	for _, dir := range []string{"/sys/fs", "/run", "/var", "/etc/cni", "/opt"} {
+		if _, err := os.Stat(dir); err == nil {
+			mount(t, "tmpfs", dir, "tmpfs", 0)
+		}
 	}
-	return false
+	return true
 }
 
-func write(t *testing.T, elem ...string) string {
+func mount(t *testing.T, source, target, kind string, flags uintptr) {
 	t.Helper()
-	path := filepath.Join(elem...)
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		t.Fatal(err)
+	if err := unix.Mount(source, target, kind, flags, ""); err != nil {
+		t.Fatalf("mount %s: %v", target, err)
 	}
-	if err := os.WriteFile(path, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	return path
 }
 
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
-}
-
-// TestNothingIsDeletedThroughMounts covers what users do to a data directory: a disk mounted below
-// a volume, a bind mount of their own directory, and a symlink that points outside.
-func TestNothingIsDeletedThroughMounts(t *testing.T) {
-	if !inOwnMounts(t) {
-		return
-	}
-	top := t.TempDir()
-	data, theirs := filepath.Join(top, "data"), filepath.Join(top, "theirs")
-	photo, linked := write(t, theirs, "bound", "photo"), write(t, theirs, "linked", "photo")
-	ours := write(t, data, "volumes", "pvc-1", "file")
-	bound := filepath.Join(data, "volumes", "pvc-1", "disk")
-	if err := os.MkdirAll(bound, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink(filepath.Dir(linked), filepath.Join(data, "volumes", "link")); err != nil {
-		t.Fatal(err)
-	}
-	boundFile := write(t, data, "volumes", "pvc-1", "photo")
-	for path, source := range map[string]string{bound: filepath.Dir(photo), boundFile: photo} {
-		if err := unix.Mount(source, path, "", unix.MS_BIND, ""); err != nil {
+func writeFiles(t *testing.T, paths ...string) {
+	t.Helper()
+	for _, path := range paths {
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte("{}"), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-
-	if err := RemoveTree(data, All); err == nil || !strings.Contains(err.Error(), bound+":") || !strings.Contains(err.Error(), boundFile+":") {
-		t.Errorf("with mounts: %v, want an error that names them", err)
-	}
-	if exists(ours) || !exists(photo) {
-		t.Errorf("our file exists: %v; the file in the mount: %v", exists(ours), exists(photo))
-	}
-	if err := unmount(t.Context(), data, All); err != nil {
-		t.Fatal(err)
-	}
-	for range 2 { // the second run finds nothing to remove
-		if err := RemoveTree(data, All); err != nil {
-			t.Error(err)
-		}
-	}
-	if exists(data) || !exists(photo) || !exists(linked) {
-		t.Errorf("data directory exists: %v; the mounted file: %v; the linked file: %v", exists(data), exists(photo), exists(linked))
-	}
 }
 
-// TestOthersFilesInTheDirectory uses a data directory that also contains unrelated files.
-func TestOthersFilesInTheDirectory(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "srv")
-	theirs, ours := write(t, dir, "photos", "1.jpg"), write(t, dir, "store", "file")
-	if err := RemoveTree(dir, func(name string) bool { return name == "store" }); err != nil {
-		t.Fatal(err)
-	}
-	if !exists(theirs) || exists(ours) {
-		t.Errorf("their file exists: %v, ours: %v", exists(theirs), exists(ours))
-	}
-}
-
-func TestDataDirectoryThatIsALinkOrAMount(t *testing.T) {
-	if !inOwnMounts(t) {
-		return
-	}
-	top := t.TempDir()
-	real := filepath.Join(top, "real")
-	write(t, real, "store", "file")
-	link := filepath.Join(top, "link")
-	if err := os.Symlink(real, link); err != nil {
-		t.Fatal(err)
-	}
-	mounted := filepath.Join(top, "mounted")
-	if err := os.Mkdir(mounted, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := unix.Mount("tmpfs", mounted, "tmpfs", 0, ""); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = unix.Unmount(mounted, 0) })
-	write(t, mounted, "store", "file")
-	for _, dir := range []string{link, mounted} {
-		if err := RemoveTree(dir, All); err != nil {
-			t.Error(err)
-		}
-		if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
-			t.Errorf("%s: %v, %v left", dir, err, left)
-		}
-	}
-}
-
-// TestWhatWasThereStays puts a profile in the kubelet's directory and another plugin's files next
-// to ours. Some of them predate the first start.
-func TestWhatWasThereStays(t *testing.T) {
-	top := t.TempDir()
-	kubelet, logs := filepath.Join(top, "kubelet"), filepath.Join(top, "pods")
-	etc, opt := filepath.Join(top, "etc-cni"), filepath.Join(top, "opt-cni")
-	profile, bridge := write(t, kubelet, "seccomp", "mine.json"), write(t, opt, "bin", "bridge")
-	file := filepath.Join(top, "record")
-	dirs := []string{kubelet, logs, etc, filepath.Join(etc, "net.d"), opt, filepath.Join(opt, "bin")}
-	was, err := ListDirectories(dirs...)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := was.Record(file); err != nil {
-		t.Fatal(err)
-	}
-	ours, later := write(t, kubelet, "pods", "uid", "volume"), write(t, kubelet, "config.json")
-	log := write(t, logs, "shop_web_1", "0.log")
-	conf := write(t, etc, "net.d", "10-moot.conflist")
-
-	list := func(own ...string) []Item {
-		before := ReadDirectories(file)
-		return slices.Concat(before.Filled(kubelet, func(name string) bool { return name != "config.json" }), before.Filled(logs, All), before.Made(own, dirs[2:]...))
-	}
-	items := list(conf)
-	if len(items) != 3 {
-		t.Errorf("%d items, want the two directories and those of the plugin: %v", len(items), items)
-	}
-	if err := os.Remove(conf); err != nil {
-		t.Fatal(err)
-	}
-	for _, item := range items {
-		if err := item.Remove(t.Context()); err != nil {
-			t.Errorf("%s: %v", item.Name, err)
-		}
-	}
-	for path, want := range map[string]bool{profile: true, bridge: true, later: true, ours: false, log: false, logs: false, etc: false} {
-		if exists(path) != want {
-			t.Errorf("%s exists: %v, want %v", path, !want, want)
-		}
-	}
-	if left := list(); len(left) > 0 {
-		t.Errorf("still listed: %v", left)
-	}
-}
-
-// TestEndProcesses kills a process tree in which one process ignores SIGTERM, and leaves other
-// processes alone.
-func TestEndProcesses(t *testing.T) {
-	// The inner shell is not reparented, and sleep is its child, not a direct child of ours.
-	cmd := exec.CommandContext(t.Context(), "sh", "-c", `trap "" TERM; sh -c 'sleep 1000 & wait' & echo; wait`)
-	stdout, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+// startShim starts a process that looks like a shim of the runtime at socket, with one container.
+func startShim(t *testing.T, socket string) *exec.Cmd {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "/bin/sh")
+	cmd.Args = []string{"/x/containerd-shim-runc-v2", "-c", "sleep 1000 & wait", "sh", "-address", socket}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := stdout.Read(make([]byte, 1)); err != nil {
+	go func() { _ = cmd.Wait() }() // otherwise it would remain as a zombie
+	return cmd
+}
+
+func addBridge(t *testing.T, name string) {
+	t.Helper()
+	if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name}}); err != nil {
 		t.Fatal(err)
 	}
-	root, ok := readProcess(cmd.Process.Pid)
-	if !ok {
-		t.Fatal("the shell is not listed")
+}
+
+func names(items []leftover.Item) string {
+	var out []string
+	for _, item := range items {
+		out = append(out, item.Name)
 	}
-	var tree []Process
-	for len(tree) < 2 { // until the inner shell has started its child
-		all, err := Processes()
-		if err != nil {
-			t.Fatal(err)
+	return strings.Join(out, "\n")
+}
+
+// Another Kubernetes distribution uses the standard paths, before and after Moot.
+func TestResetLeavesOthersAlone(t *testing.T) {
+	if !onOwnMachine(t) {
+		return
+	}
+	theirs := []string{"/var/lib/kubelet/pods/uid/volume", "/var/log/pods/shop/0.log", "/opt/cni/bin/bridge", "/run/k3s/containerd/socket"}
+	writeFiles(t, theirs...)
+	shim := startShim(t, "/run/k3s/containerd/containerd.sock")
+	addBridge(t, "moot-lab")
+	if out, err := exec.CommandContext(t.Context(), "nft", "add table inet moot_lab").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	r := Node{Config: config.Default()}
+	for range 2 {
+		items, err := r.Leftovers(t.Context())
+		if err != nil || len(items) > 0 {
+			t.Errorf("listed, %v:\n%s", err, names(items))
 		}
-		tree = Descendants(all, []Process{root})
+		if err := r.Run(t.Context(), func(string) {}); err != nil {
+			t.Error(err)
+		}
 	}
-	go func() { _ = cmd.Wait() }() // otherwise it would remain as a zombie
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	if err := End(ctx, append(tree, root), 100*time.Millisecond); err != nil {
-		t.Error(err)
+	if missing := slices.DeleteFunc(theirs, exists); len(missing) > 0 {
+		t.Errorf("deleted %q", missing)
 	}
-	for _, p := range append(tree, root) {
-		if p.alive() {
-			t.Errorf("%q is still running", p.Args)
+	if err := shim.Process.Signal(syscall.Signal(0)); err != nil {
+		t.Errorf("the other runtime's shim: %v", err)
+	}
+	if _, err := netlink.LinkByName("moot-lab"); err != nil {
+		t.Errorf("a bridge whose name begins like ours: %v", err)
+	}
+	if out, err := exec.CommandContext(t.Context(), "nft", "list table inet moot_lab").CombinedOutput(); err != nil {
+		t.Errorf("a table whose name begins like ours: %v: %s", err, out)
+	}
+}
+
+// Moot's kubelet reused the directory that another kubelet left.
+func TestResetTellsPodsApart(t *testing.T) {
+	if !onOwnMachine(t) {
+		return
+	}
+	earlier, ours := "/var/lib/kubelet/pods/earlier/volumes/photo", "/var/lib/kubelet/pods/ours/secret/key"
+	writeFiles(t, earlier)
+	mount(t, "tmpfs", "/var/lib/kubelet/pods/earlier/volumes", "tmpfs", 0)
+	writeFiles(t, earlier)
+	cfg := config.Default()
+	found, err := ListDirectories(&cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	writeFiles(t, datadir.MembershipFile(cfg.DataDir), filepath.Join(cfg.StateDir, "moot.sock"))
+	if err := RecordHost(&cfg, found); err != nil {
+		t.Fatal(err)
+	}
+	writeFiles(t, ours)
+	mount(t, "tmpfs", filepath.Dir(ours), "tmpfs", 0)
+	if err := (&Node{Config: cfg}).Run(t.Context(), func(string) {}); err != nil {
+		t.Fatal(err)
+	}
+	if !exists(earlier) || exists("/var/lib/kubelet/pods/ours") {
+		t.Errorf("the earlier pod's volume exists: %v; our pod's directory: %v", exists(earlier), exists("/var/lib/kubelet/pods/ours"))
+	}
+}
+
+// The daemon can no longer start, and half of its data is gone.
+func TestResetRemovesTheNode(t *testing.T) {
+	if !onOwnMachine(t) {
+		return
+	}
+	const standIn = "moot-standin"
+	theirs := []string{
+		"/var/lib/kubelet/seccomp/mine.json", "/opt/cni/bin/bridge", "/var/disk/photo",
+		"/var/lib/moot/notes.txt",
+	}
+	writeFiles(t, theirs...)
+	cfg := config.Default()
+	found, err := ListDirectories(&cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := os.MkdirAll(cfg.StateDir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if err := RecordHost(&cfg, found); err != nil {
+		t.Fatal(err)
+	}
+	ours := []string{
+		"/var/lib/moot/membership.json", "/var/lib/moot/store/1.sst", "/var/lib/moot/volumes/pvc-1/disk/x", "/var/lib/kubelet/pods/uid/secret/x",
+		"/var/log/pods/shop/0.log", "/opt/cni/bin/moot", "/etc/cni/net.d/10-moot.conflist", "/run/moot/moot.sock",
+		"/run/moot/default-audit-policy.yaml",
+	}
+	if !exists("/etc/cni") { // creating it here would leave it on the host
+		ours = slices.DeleteFunc(ours, func(path string) bool { return strings.HasPrefix(path, "/etc/") })
+	}
+	later := []string{"/var/lib/moot/images/app.tar", "/var/lib/kubelet/config.json"} // added by users
+	theirs = append(theirs, later...)
+	writeFiles(t, slices.Concat(ours, later)...)
+	mount(t, "/var/disk", "/var/lib/moot/volumes/pvc-1/disk", "", unix.MS_BIND)
+	mount(t, "tmpfs", "/var/lib/kubelet/pods/uid/secret", "tmpfs", 0)
+	shim := startShim(t, cfg.RuntimeSocket())
+	addBridge(t, standIn)
+
+	r := Node{Config: cfg}
+	visible := slices.DeleteFunc(slices.Clone(ours), func(path string) bool { return !exists(path) }) // not below a mount
+	items, err := r.Leftovers(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"running pods: 1", "pvc-1", "/var/lib/moot/volumes/pvc-1/disk", "except for config.json, seccomp", "are kept: images"} {
+		if !strings.Contains(names(items), want) {
+			t.Errorf("%q is not listed:\n%s", want, names(items))
+		}
+	}
+	if missing := slices.DeleteFunc(visible, exists); len(missing) > 0 {
+		t.Errorf("listing deleted %q", missing)
+	}
+	if err := r.Run(t.Context(), func(string) {}); err != nil {
+		t.Fatal(err)
+	}
+	if left := slices.DeleteFunc(ours, func(path string) bool { return !exists(path) }); len(left) > 0 {
+		t.Errorf("left: %q", left)
+	}
+	if missing := slices.DeleteFunc(theirs, exists); len(missing) > 0 {
+		t.Errorf("deleted %q", missing)
+	}
+	if err := shim.Process.Signal(syscall.Signal(0)); err == nil {
+		t.Error("the shim is still running")
+	}
+	if _, err := netlink.LinkByName(standIn); err == nil {
+		t.Error("the stand-in interface exists")
+	}
+	if items, err = r.Leftovers(context.Background()); err != nil || len(items) > 0 {
+		t.Errorf("still listed, %v:\n%s", err, names(items))
+	}
+}
+
+func TestResetKeepsDataIfAsked(t *testing.T) {
+	if !onOwnMachine(t) {
+		return
+	}
+	writeFiles(t, "/var/lib/moot/store/1.sst", "/var/lib/moot/volumes/pvc-1/x", "/run/moot/moot.sock", "/var/lib/kubelet/pods/uid/x")
+	r := Node{Config: config.Default(), KeepData: true}
+	if err := r.Run(t.Context(), func(string) {}); err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range map[string]bool{
+		"/var/lib/moot/store/1.sst": true, "/var/lib/moot/volumes/pvc-1/x": true, "/run/moot": false, "/var/lib/kubelet": false,
+	} {
+		if exists(path) != want {
+			t.Errorf("%s exists: %v", path, !want)
 		}
 	}
 }
 
-func TestSysctlsAreRestored(t *testing.T) {
-	root, file := t.TempDir(), filepath.Join(t.TempDir(), "sysctls.json")
-	set := func(path, value string) {
-		t.Helper()
-		if err := os.WriteFile(write(t, root, path), []byte(value+"\n"), 0o600); err != nil {
-			t.Fatal(err)
+// The directories belong to someone else, or are shared by a node of an older version that kept no
+// record of their contents.
+func TestResetKnowsItsDirectories(t *testing.T) {
+	if !onOwnMachine(t) {
+		return
+	}
+	mistaken := []string{"/var/home/bin/tool", "/var/home/lock", "/var/home/store/books", "/var/home/volumes/1.mp3"}
+	shared := []string{"/var/srv/membership.json", "/var/srv/bin/tool", "/var/srv/photos/1.jpg"}
+	writeFiles(t, slices.Concat(mistaken, shared)...)
+	for dir, want := range map[string]string{"/var/home": "", "/var/srv": "photos", "srv": "absolute", "": "absolute"} {
+		r := Node{Config: config.Default()}
+		r.Config.DataDir = dir
+		items, err := r.Leftovers(t.Context())
+		if len(items) > 0 {
+			t.Errorf("%q: listed:\n%s", dir, names(items))
+		}
+		for _, err := range []error{err, r.Run(t.Context(), func(string) {})} {
+			if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+				t.Errorf("%q: %v, want an error about %q", dir, err, want)
+			}
 		}
 	}
-	set("kernel/panic", "0")
-	set("vm/overcommit_memory", "1")
-	set("net/ipv4/ip_forward", "0")
-	set("vm/panic_on_oom", "1")
-	wanted := map[string]string{
-		"kernel/panic": "10", "vm/overcommit_memory": "1", "net/ipv4/ip_forward": "1", "vm/panic_on_oom": "0", "not/there": "1",
+	if missing := slices.DeleteFunc(slices.Concat(mistaken, shared), exists); len(missing) > 0 {
+		t.Errorf("deleted %q", missing)
 	}
-	if err := recordSysctls(root, file, wanted); err != nil {
+}
+
+// Another daemon runs with a --data-dir that reset was not given.
+func TestResetSparesAnotherNode(t *testing.T) {
+	if !onOwnMachine(t) {
+		return
+	}
+	theirs := []string{"/var/srv/membership.json", "/var/srv/store/1.sst", "/run/moot/moot.sock", "/var/lib/kubelet/pods/uid/x"}
+	writeFiles(t, theirs...)
+	daemon := exec.CommandContext(t.Context(), "sh", "-c", "exec 9>/var/srv/lock; echo; exec sleep 1000")
+	locked, err := daemon.StdoutPipe()
+	if err != nil {
 		t.Fatal(err)
 	}
-	set("kernel/panic", "10")
-	set("net/ipv4/ip_forward", "1")
-	set("vm/panic_on_oom", "2") // changed by another program
-	// The next start finds the values that the node set, and must not mistake them for the original
-	// ones.
-	if err := recordSysctls(root, file, wanted); err != nil {
+	if err := daemon.Start(); err != nil {
 		t.Fatal(err)
 	}
-	items, err := sysctls(root, file, func(string) bool { return false })
-	if err != nil || len(items) != 1 {
-		t.Fatalf("%v, %v", items, err)
-	}
-	if want := "kernel settings, back to kernel.panic=0 net.ipv4.ip_forward=0"; items[0].Name != want {
-		t.Errorf("%q, want %q", items[0].Name, want)
-	}
-	if err := items[0].Remove(t.Context()); err != nil {
+	if _, err := locked.Read(make([]byte, 1)); err != nil {
 		t.Fatal(err)
 	}
-	for path, want := range map[string]string{"kernel/panic": "0", "net/ipv4/ip_forward": "0", "vm/panic_on_oom": "2", "vm/overcommit_memory": "1"} {
-		if got, err := readSysctl(root, path); err != nil || got != want {
-			t.Errorf("%s is %q, %v; want %q", path, got, err, want)
-		}
+	r := Node{Config: config.Default()}
+	if err := r.Run(t.Context(), func(string) {}); err == nil || !strings.Contains(err.Error(), "--data-dir /var/srv") {
+		t.Errorf("got %v, want an error that names the other data directory", err)
 	}
-	if items, err := sysctls(root, file, func(string) bool { return false }); err != nil || len(items) != 0 {
-		t.Errorf("afterwards: %v, %v", items, err)
+	if missing := slices.DeleteFunc(theirs, exists); len(missing) > 0 {
+		t.Errorf("deleted %q", missing)
 	}
 }

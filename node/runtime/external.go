@@ -20,7 +20,7 @@ import (
 	"google.golang.org/grpc/status"
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 
-	"github.com/mootkube/moot/node/reset"
+	"github.com/mootkube/moot/node/leftover"
 )
 
 // External describes a container runtime that runs outside the daemon, from its answers over CRI.
@@ -159,19 +159,19 @@ func RunningPods(cfg Config) (int, error) {
 
 // Leftovers lists what a reset removes from the runtime: the network plugin and all pods. All pods
 // are this node's, because a kubelet deletes any others.
-func (e External) Leftovers(ctx context.Context) ([]reset.Item, error) {
+func (e External) Leftovers(ctx context.Context) ([]leftover.Item, error) {
 	ctx, cancel := context.WithTimeout(ctx, externalTimeout)
 	defer cancel()
-	var items []reset.Item
+	var items []leftover.Item
 	err := e.call(ctx, func(ctx context.Context, client cri.RuntimeServiceClient) error {
 		pods, err := client.ListPodSandbox(ctx, &cri.ListPodSandboxRequest{})
 		if n := len(pods.GetItems()); n > 0 {
-			items = append(items, reset.Item{Name: fmt.Sprintf("pods in %s: %d, with all their processes", e, n), Remove: e.endPods})
+			items = append(items, leftover.Item{Name: fmt.Sprintf("pods in %s: %d, with all their processes", e, n), Remove: e.endPods})
 		}
 		return err
 	})
 	if e.CNIBinDir != DefaultConfig().CNIBinDir { // else it is the one that is always looked for
-		items = append(items, reset.File("network plugin", filepath.Join(e.CNIBinDir, pluginName))...)
+		items = append(items, leftover.File("network plugin", filepath.Join(e.CNIBinDir, pluginName))...)
 	}
 	return items, err
 }

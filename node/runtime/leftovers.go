@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mootkube/moot/node/reset"
+	"github.com/mootkube/moot/node/leftover"
 )
 
 // stopTimeout is how long containers may take to stop. They may have data that a reset does not
@@ -18,16 +18,16 @@ const stopTimeout = 10 * time.Second
 
 // Leftovers lists what a reset removes: running pods, and the runtime's files outside its data and
 // state directories. It needs neither the server nor its databases.
-func Leftovers(cfg Config) ([]reset.Item, error) {
+func Leftovers(cfg Config) ([]leftover.Item, error) {
 	shims, err := cfg.shims()
 	if err != nil {
 		return nil, err
 	}
-	var items []reset.Item
+	var items []leftover.Item
 	if len(shims) > 0 {
-		items = append(items, reset.Item{Name: fmt.Sprintf("running pods: %d, with all their processes", len(shims)), Remove: cfg.endPods})
+		items = append(items, leftover.Item{Name: fmt.Sprintf("running pods: %d, with all their processes", len(shims)), Remove: cfg.endPods})
 	}
-	return append(items, reset.File("network plugin", cfg.PluginFile())...), nil
+	return append(items, leftover.File("network plugin", cfg.PluginFile())...), nil
 }
 
 // PluginFile returns the path of the network plugin.
@@ -36,19 +36,19 @@ func (c *Config) PluginFile() string { return filepath.Join(c.CNIBinDir, pluginN
 // shims returns this runtime's shim processes, one for each pod. The name alone does not identify
 // them, since other runtimes use it too, so it checks the socket argument. It skips shims inside
 // containers, whose socket may have the same path.
-func (c *Config) shims() ([]reset.Process, error) {
-	all, err := reset.Processes()
+func (c *Config) shims() ([]leftover.Process, error) {
+	all, err := leftover.Processes()
 	if err != nil {
 		return nil, err
 	}
-	found := slices.DeleteFunc(all, func(p reset.Process) bool { return !c.isShim(p) || !p.InSameNamespaces() })
+	found := slices.DeleteFunc(all, func(p leftover.Process) bool { return !c.isShim(p) || !p.InSameNamespaces() })
 	// A child that a shim has just forked looks like the shim until it calls exec.
-	return slices.DeleteFunc(slices.Clone(found), func(p reset.Process) bool {
-		return slices.ContainsFunc(found, func(shim reset.Process) bool { return shim.PID == p.Parent })
+	return slices.DeleteFunc(slices.Clone(found), func(p leftover.Process) bool {
+		return slices.ContainsFunc(found, func(shim leftover.Process) bool { return shim.PID == p.Parent })
 	}), nil
 }
 
-func (c *Config) isShim(p reset.Process) bool {
+func (c *Config) isShim(p leftover.Process) bool {
 	i := slices.Index(p.Args, "-address")
 	return filepath.Base(p.Args[0]) == shimName && i >= 0 && i+1 < len(p.Args) && p.Args[i+1] == c.SocketPath()
 }
@@ -56,15 +56,15 @@ func (c *Config) isShim(p reset.Process) bool {
 // OthersRunPods reports whether another runtime has containers in cgroups whose paths begin with
 // groups. Such containers keep running after their kubelet has stopped.
 func OthersRunPods(cfg Config, groups string) (bool, error) {
-	all, err := reset.Processes()
+	all, err := leftover.Processes()
 	if err != nil {
 		return false, err
 	}
-	others := slices.DeleteFunc(slices.Clone(all), func(p reset.Process) bool {
+	others := slices.DeleteFunc(slices.Clone(all), func(p leftover.Process) bool {
 		name := filepath.Base(p.Args[0])
 		return !strings.HasPrefix(name, "containerd-shim") && name != "conmon" || cfg.isShim(p)
 	})
-	return slices.ContainsFunc(reset.Descendants(all, others), func(p reset.Process) bool {
+	return slices.ContainsFunc(leftover.Descendants(all, others), func(p leftover.Process) bool {
 		cgroups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", p.PID))
 		return err == nil && strings.Contains(string(cgroups), ":"+groups)
 	}), nil
@@ -77,14 +77,14 @@ func (c *Config) endPods(ctx context.Context) error {
 		if err != nil || len(shims) == 0 {
 			return err
 		}
-		all, err := reset.Processes()
+		all, err := leftover.Processes()
 		if err != nil {
 			return err
 		}
-		if err := reset.End(ctx, reset.Descendants(all, shims), stopTimeout); err != nil {
+		if err := leftover.End(ctx, leftover.Descendants(all, shims), stopTimeout); err != nil {
 			return err
 		}
-		if err := reset.Kill(ctx, shims); err != nil {
+		if err := leftover.Kill(ctx, shims); err != nil {
 			return err
 		}
 	}

@@ -23,7 +23,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 
-	"github.com/mootkube/moot/node/reset"
+	"github.com/mootkube/moot/node/leftover"
 )
 
 // The time limits of the steps.
@@ -104,7 +104,7 @@ func (c Config) unmount(ctx context.Context) error {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		items, err := reset.Mounts(c.KubeletDir, func(name string) bool { return name == "pods" || name == "plugins" })
+		items, err := leftover.Mounts(c.KubeletDir, func(name string) bool { return name == "pods" || name == "plugins" })
 		for _, item := range items {
 			err = errors.Join(err, item.Remove(ctx))
 		}

@@ -15,7 +15,7 @@ import (
 	"k8s.io/kubernetes/pkg/proxy/nftables"
 
 	"github.com/mootkube/moot/ebpf"
-	"github.com/mootkube/moot/node/reset"
+	"github.com/mootkube/moot/node/leftover"
 )
 
 // kubeProxyTable is the table of upstream's nftables mode.
@@ -23,16 +23,16 @@ const kubeProxyTable = "kube-proxy"
 
 // Leftovers lists the proxy's leftovers on this host, in every mode. pins is [Config.Pins]. Open
 // connections through kube-proxy survive the removal.
-func Leftovers(pins string) ([]reset.Item, error) {
-	var items []reset.Item
+func Leftovers(pins string) ([]leftover.Item, error) {
+	var items []leftover.Item
 	if _, err := os.Lstat(pins); !errors.Is(err, fs.ErrNotExist) {
-		items = append(items, reset.Item{Name: "eBPF programs, maps and links pinned in " + pins, Remove: func(context.Context) error {
+		items = append(items, leftover.Item{Name: "eBPF programs, maps and links pinned in " + pins, Remove: func(context.Context) error {
 			return ebpf.Remove(ebpf.Config{Pins: pins, Log: slog.New(slog.DiscardHandler)})
 		}})
 	}
 	has, err := hasServiceRules()
 	if has {
-		items = append(items, reset.Item{Name: "firewall rules of kube-proxy", Remove: removeServiceRules})
+		items = append(items, leftover.Item{Name: "firewall rules of kube-proxy", Remove: removeServiceRules})
 	}
 	return items, err
 }
