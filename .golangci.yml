@@ -27,7 +27,7 @@ linters:
             - pkg: github.com/cilium/ebpf
               desc: only the ebpf room talks to the kernel's eBPF
         containerd:
-          files: ["!**/node/runtime/**", "!**/cmd/moot-shim/**"]
+          files: ["!**/node/runtime/**", "!**/node/shim/**"]
           deny:
             - pkg: github.com/containerd/containerd
               desc: only node/runtime and the shim talk to containerd
@@ -59,7 +59,7 @@ linters:
         - fmt.Fprintln
   exclusions:
     rules:
-      - path: ^(cmd/|gossip/etcd/bench/|node/net/proxy/bench/|testbed/web/|testbed/bench/|testbed/e2e/main_test.go)
+      - path: ^(cmd/|testbed/web/|testbed/bench/|testbed/e2e/main_test.go)
         linters: [forbidigo]
 formatters:
   enable: [gofmt]

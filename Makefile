@@ -45,10 +45,10 @@ deps: ## install missing host packages with the system's package manager
 
 build: shim ## build bin/moot and the testbed's binaries
 	@mkdir -p bin
-	@GO="$(GO)" cmd/build bin/moot -ldflags '-s -w' ./cmd/moot
-	@GO="$(GO)" cmd/build $(TESTBED) ./cmd/testbed
-	@GO="$(GO)" cmd/build bin/play ./testbed/play
-	@GO="$(GO)" cmd/build bin/testbed-web -trimpath ./testbed/web
+	@GO="$(GO)" packages/go-build bin/moot -ldflags '-s -w' ./cmd/moot
+	@GO="$(GO)" packages/go-build $(TESTBED) ./cmd/testbed
+	@GO="$(GO)" packages/go-build bin/play ./testbed/play
+	@GO="$(GO)" packages/go-build bin/testbed-web -trimpath ./testbed/web
 	@ln -sfn moot bin/kubectl
 	$(OWN_BIN)
 
@@ -103,10 +103,10 @@ fuzz: ## run each fuzz target for FUZZTIME
 	done
 
 bench: root deps build ## measure one node, the etcd API and the build for docs/BENCHMARKS.md (root)
-	@docs/bench
+	@testbed/bench/report
 
 bench-services: ## measure connections and endpoint changes with 1 to 30,000 Services: eBPF, nftables, iptables, direct (root, 30 minutes)
-	$(GO) run ./node/net/proxy/bench
+	$(GO) run ./cmd/bench-services
 
 bench-nodeport: ## measure packets per second through a NodePort: eBPF, nftables, iptables (root)
 	$(GO) test ./ebpf -run '^$$' -bench NodePort -benchtime 9x
@@ -211,7 +211,7 @@ accept-pool-nft: bin/accept ## the same, with kube-proxy instead of eBPF (root)
 	bin/accept pool-nft
 
 accept-cloud: bin/accept ## a cloud controller manager initialises Nodes, and deletes them with their machines (root)
-	@GO="$(GO)" cmd/build bin/cloud-controller-manager -ldflags '-s -w' ./testbed/cloud/controller-manager
+	@GO="$(GO)" packages/go-build bin/cloud-controller-manager -ldflags '-s -w' ./testbed/cloud/controller-manager
 	@$(GO) build -o bin/cloud-fake ./testbed/cloud/fake
 	bin/accept cloud
 

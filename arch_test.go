@@ -16,24 +16,36 @@ const module = "github.com/mootkube/moot/"
 // mayImport lists, for each package tree, the other trees that it may import directly. Data and
 // imports flow one way, down; see ARCHITECTURE.md.
 var mayImport = map[string][]string{
-	"cmd/moot":        {"node", "cmd/dashboard", "cmd/moot-shim"},
-	"cmd/moot-shim":   {"node/net/host", "node/fence"},
-	"cmd/testbed":     {"testbed"},
-	"cmd/dashboard":   {"node/atomicfile", "sched/partition"},
-	"node":            {"sched", "sched/partition", "ebpf", "gossip/etcd", "gossip/store", "gossip/crdt", "gossip", "gossip/primary", "gossip/ping", "gossip/wake", "node/net/host", "node/fence", "node/atomicfile"},
-	"node/fence":      {"node/atomicfile", "gossip/ping"},
-	"node/atomicfile": {},
-	"node/net/host":   {},
-	"sched":           {"sched/partition", "sched/autoscale/externalgrpc"},
-	"sched/partition": {},
+	"cmd/moot":      {"node", "node/dashboard", "node/health", "node/shim", "gossip/wake"},
+	"cmd/moot-shim": {"node/shim"},
+	"node/shim":     {"node/net/host", "node/fence"},
+	"cmd/testbed":   {"testbed"},
+	"node": {
+		"sched", "sched/nodes", "sched/scaler", "sched/loadbalancer", "sched/kube", "sched/partition", "ebpf", "gossip/etcd", "gossip/store", "gossip/crdt", "gossip",
+		"gossip/primary", "gossip/ping", "gossip/wake", "node/net/host", "node/fence", "node/atomicfile", "node/health",
+	},
+	"node/dashboard":     {"node/atomicfile", "node/health", "sched/partition"},
+	"node/health":        {},
+	"node/fence":         {"node/atomicfile", "gossip/ping"},
+	"node/atomicfile":    {},
+	"node/net/host":      {},
+	"sched":              {"sched/nodes", "sched/services", "sched/scaler", "sched/kube", "sched/partition", "sched/autoscale", "gossip/wake"},
+	"sched/services":     {"sched/loadbalancer", "sched/kube", "gossip/wake"},
+	"sched/scaler":       {"sched/nodes", "sched/autoscale", "sched/kube", "gossip/wake"},
+	"sched/nodes":        {"sched/rebalance", "sched/autoscale", "sched/partition", "sched/kube", "gossip/wake"},
+	"sched/rebalance":    {"sched/autoscale", "sched/partition"},
+	"sched/autoscale":    {"sched/autoscale/externalgrpc", "sched/partition"},
+	"sched/loadbalancer": {"sched/partition"},
+	"sched/kube":         {},
+	"sched/partition":    {},
 	// A protocol that third-party programs also use.
 	"sched/autoscale/externalgrpc": {},
 	"ebpf":                         {},
 	"gossip/etcd":                  {"gossip/store"},
 	"gossip":                       {"gossip/ping", "gossip/history", "gossip/exchange", "gossip/gather", "gossip/wake", "gossip/wire", "gossip/store", "gossip/term", "gossip/crdt"},
 	// Runs complete members, assembled the same way as in the node.
-	"gossip/etcd/bench":    {"gossip/etcd", "gossip", "gossip/store", "gossip/crdt"},
-	"gossip/store":         {"gossip/store/disk", "gossip/term", "gossip/crdt"},
+	"cmd/bench-etcd":       {"gossip/etcd", "gossip", "gossip/store", "gossip/crdt"},
+	"gossip/store":         {"gossip/store/disk", "gossip/wake", "gossip/term", "gossip/crdt"},
 	"gossip/store/disk":    {},
 	"gossip/history":       {"gossip/gather", "gossip/wake", "gossip/wire", "gossip/store", "gossip/term", "gossip/crdt"},
 	"gossip/exchange":      {"gossip/store", "gossip/wake", "gossip/wire", "gossip/crdt"},
@@ -46,13 +58,14 @@ var mayImport = map[string][]string{
 	"gossip/term":          {"gossip/crdt"},
 	"gossip/crdt":          {},
 	"testbed":              {"sched/autoscale/externalgrpc"},
-	"testbed/play":         {"testbed", "cmd/dashboard"},
+	"cmd/bench-services":   {"node", "ebpf"},
+	"testbed/play":         {"testbed", "node/dashboard"},
 }
 
 // onlyIn lists the only package trees that may import an external module.
 var onlyIn = map[string][]string{
 	"github.com/cilium/ebpf":              {"ebpf"},
-	"github.com/containerd/containerd/v2": {"node/runtime", "cmd/moot-shim"},
+	"github.com/containerd/containerd/v2": {"node/runtime", "node/shim"},
 	"github.com/hashicorp/serf":           {"gossip"},
 	"github.com/hashicorp/memberlist":     {"gossip"},
 	"github.com/cockroachdb/pebble/v2":    {"gossip/store"},
@@ -102,6 +115,24 @@ func TestImportTable(t *testing.T) {
 					t.Errorf("%s depends on %s; %s must build without %s", from, dep, room, bad)
 					break
 				}
+			}
+		}
+	}
+}
+
+// layers lists the top-level folders from the highest to the lowest.
+var layers = []string{"cmd", "testbed", "node", "sched", "ebpf", "gossip"}
+
+// TestTablePointsDown keeps the table itself from allowing an import of a higher layer.
+func TestTablePointsDown(t *testing.T) {
+	layerOf := func(room string) int {
+		top, _, _ := strings.Cut(room, "/")
+		return slices.Index(layers, top)
+	}
+	for room, targets := range mayImport {
+		for _, target := range targets {
+			if layerOf(target) < layerOf(room) {
+				t.Errorf("%s may import %s, which is in a higher layer", room, target)
 			}
 		}
 	}

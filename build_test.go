@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// TestBuildProgress runs cmd/build with a go command that compiles 300 packages,
+// TestBuildProgress runs packages/go-build with a go command that compiles 300 packages,
 // or 3, or fails.
 func TestBuildProgress(t *testing.T) {
 	fake := filepath.Join(t.TempDir(), "go")
@@ -39,7 +39,7 @@ esac
 		}, 0},
 		{[]string{"PACKAGES=3", "FAIL=yes"}, []string{"go: downloading a v1", "a.go:1:2: wrong"}, 3},
 	} {
-		cmd := exec.CommandContext(t.Context(), "cmd/build", "bin/moot", "-tags", "x", "./cmd/moot")
+		cmd := exec.CommandContext(t.Context(), "packages/go-build", "bin/moot", "-tags", "x", "./cmd/moot")
 		cmd.Env = append(os.Environ(), append(test.env, "GO="+fake)...)
 		out, _ := cmd.CombinedOutput()
 		if got := cmd.ProcessState.ExitCode(); got != test.exit {

@@ -110,7 +110,7 @@ func (b *Balancer) recognize(key frontendKey, f *adopted) {
 	}
 	for _, to := range slots {
 		flags, is := f.members[memberKey{ID: f.service.ID, Addr: to.Addr, Port: to.Port}]
-		if members && (!is || flags != uint8(to.Flags)) { //nolint:gosec // one bit
+		if members && (!is || flags != uint8(to.Flags)) {
 			return
 		}
 	}

@@ -16,7 +16,7 @@ func (b *Balancer) digest(svc service, slots, draining []backend, members bool, 
 	out := make([]byte, 0, 64)
 	out = binary.NativeEndian.AppendUint32(out, svc.Affinity)
 	out = binary.NativeEndian.AppendUint32(out, svc.Flags)
-	out = binary.NativeEndian.AppendUint32(out, uint32(len(slots))) //nolint:gosec // bounded by memory
+	out = binary.NativeEndian.AppendUint32(out, uint32(len(slots)))
 	if members {
 		out = append(out, 1)
 	}
@@ -36,7 +36,7 @@ func (b *Balancer) digest(svc service, slots, draining []backend, members bool, 
 // sum hashes the parts of a Maglev table. The order of the additions does not matter.
 func (b *Balancer) sum(parts []table) (sum uint64) {
 	for i, part := range parts {
-		sum += b.sumPart(uint32(i), part) //nolint:gosec // an index
+		sum += b.sumPart(uint32(i), part)
 	}
 	return sum
 }

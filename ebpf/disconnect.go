@@ -158,7 +158,7 @@ func openNamespaces(paths []string) []*os.File {
 	var out []*os.File
 	seen := map[[2]uint64]bool{}
 	for _, path := range paths {
-		f, openErr := os.Open(path) //nolint:gosec // a namespace
+		f, openErr := os.Open(path)
 		if openErr != nil {
 			continue
 		}
@@ -184,11 +184,11 @@ func (b *Balancer) processes() []string {
 	var pids []string
 	_ = filepath.WalkDir(b.cfg.Cgroup, func(path string, d os.DirEntry, err error) error {
 		if err != nil || !d.IsDir() {
-			return nil //nolint:nilerr // a cgroup that is gone has no processes
+			return nil
 		}
-		procs, err := os.ReadFile(filepath.Join(path, "cgroup.procs")) //nolint:gosec // the cgroup we were given
+		procs, err := os.ReadFile(filepath.Join(path, "cgroup.procs"))
 		if err != nil {
-			return nil //nolint:nilerr // gone, or threaded: then its root lists them
+			return nil
 		}
 		pids = append(pids, strings.Fields(string(procs))...)
 		return nil
@@ -199,15 +199,15 @@ func (b *Balancer) processes() []string {
 // isNamespace distinguishes a namespace from its empty mount point.
 func isNamespace(f *os.File) bool {
 	var fs unix.Statfs_t
-	return unix.Fstatfs(int(f.Fd()), &fs) == nil && fs.Type == unix.NSFS_MAGIC //nolint:gosec // a descriptor
+	return unix.Fstatfs(int(f.Fd()), &fs) == nil && fs.Type == unix.NSFS_MAGIC
 }
 
 // inNamespace runs f on a separate thread in the network namespace.
 func inNamespace(space *os.File, f func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread()                                                 // never unlocked: the thread ends with the goroutine
-		if err := unix.Setns(int(space.Fd()), unix.CLONE_NEWNET); err != nil { //nolint:gosec // a descriptor
+		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
+		if err := unix.Setns(int(space.Fd()), unix.CLONE_NEWNET); err != nil {
 			done <- fmt.Errorf("enter network namespace: %w", err)
 			return
 		}

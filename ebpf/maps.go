@@ -107,7 +107,7 @@ func sourceOf(id uint32, p netip.Prefix) sourceKey {
 	if p.Addr().Is4() {
 		bits += 96
 	}
-	return sourceKey{Bits: uint32(32 + bits), ID: id, Addr: p.Masked().Addr().As16()} //nolint:gosec // at most 160
+	return sourceKey{Bits: uint32(32 + bits), ID: id, Addr: p.Masked().Addr().As16()}
 }
 
 // valueOf returns the frontend's value in moot_services. A few slots are stored inline.
@@ -178,16 +178,16 @@ func tableOf(slots []backend) ([]table, uint32) {
 	taken := maglev(backends)
 	parts := make([]table, (len(taken)+tablePart-1)/tablePart)
 	for i, slot := range taken {
-		parts[i/tablePart][i%tablePart] = uint16(slot) //nolint:gosec // a table has no more than 65521 slots, for as many backends
+		parts[i/tablePart][i%tablePart] = uint16(slot)
 	}
-	return parts, uint32(len(taken)) //nolint:gosec // bounded likewise
+	return parts, uint32(len(taken))
 }
 
 func affinitySeconds(d time.Duration) uint32 {
 	if d <= 0 {
 		return 0
 	}
-	return uint32(min((d+time.Second-1)/time.Second, 1<<31)) //nolint:gosec // bounded
+	return uint32(min((d+time.Second-1)/time.Second, 1<<31))
 }
 
 // explainFull adds the map's name and capacity if err means that the map is full.

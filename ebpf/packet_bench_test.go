@@ -127,7 +127,7 @@ func (l *benchLab) sendBack() {
 	l.t.Helper()
 	l.run("a", "eth0", func(index int) error {
 		prog, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.SchedCLS, License: "GPL", Instructions: asm.Instructions{
-			asm.Mov.Imm(asm.R1, int32(index)), asm.Mov.Imm(asm.R2, 0), asm.FnRedirect.Call(), asm.Return(), //nolint:gosec // an index
+			asm.Mov.Imm(asm.R1, int32(index)), asm.Mov.Imm(asm.R2, 0), asm.FnRedirect.Call(), asm.Return(),
 		}})
 		if err != nil {
 			return err
@@ -149,9 +149,9 @@ func (l *benchLab) rate(packets int) float64 {
 	var took time.Duration
 	err := l.do("a", func() error {
 		start := threadTime(l.t)
-		ctx := struct{ Data, DataEnd, Meta, Ingress, Queue, Egress uint32 }{DataEnd: benchFrame, Ingress: uint32(l.device)} //nolint:gosec // an index
+		ctx := struct{ Data, DataEnd, Meta, Ingress, Queue, Egress uint32 }{DataEnd: benchFrame, Ingress: uint32(l.device)}
 		_, err := l.send.Run(&ebpf.RunOptions{
-			Data: make([]byte, benchFrame), Context: ctx, Repeat: uint32(packets), Flags: liveFrames, //nolint:gosec // a small count
+			Data: make([]byte, benchFrame), Context: ctx, Repeat: uint32(packets), Flags: liveFrames,
 		})
 		took = threadTime(l.t) - start
 		return err
@@ -190,7 +190,7 @@ func (l *benchLab) arrived() int {
 	if err := l.sunk.Lookup(uint32(0), &n); err != nil {
 		l.t.Fatal(err)
 	}
-	return int(n) //nolint:gosec // a small count
+	return int(n)
 }
 
 // sink counts the packets to the address and drops all packets.
@@ -202,7 +202,7 @@ func (l *benchLab) sink(at netip.AddrPort) *ebpf.Program {
 		asm.Mov.Reg(asm.R4, asm.R2), asm.Add.Imm(asm.R4, 38),
 		asm.JGT.Reg(asm.R4, asm.R3, "drop"),
 		asm.LoadMem(asm.R4, asm.R2, 30, asm.Word),
-		asm.JNE.Imm32(asm.R4, int32(binary.NativeEndian.Uint32(addr[:])), "drop"), //nolint:gosec // only the bits matter
+		asm.JNE.Imm32(asm.R4, int32(binary.NativeEndian.Uint32(addr[:])), "drop"),
 		asm.LoadMem(asm.R4, asm.R2, 36, asm.Half),
 		asm.JNE.Imm(asm.R4, int32(binary.NativeEndian.Uint16(port[:])), "drop"),
 		asm.LoadMapValue(asm.R1, l.sunk.FD(), 0), asm.Mov.Imm(asm.R2, 1), asm.StoreXAdd(asm.R1, asm.R2, asm.DWord),
@@ -233,12 +233,12 @@ func (l *benchLab) sender(to netip.AddrPort, flows int, driver *ebpf.Program) *e
 		asm.JGT.Reg(asm.R4, asm.R3, "drop"),
 	}
 	for at := 0; at < benchFrame; at += 4 {
-		ins = append(ins, asm.StoreImm(asm.R2, int16(at), int64(int32(binary.NativeEndian.Uint32(f[at:]))), asm.Word)) //nolint:gosec // only the bits matter
+		ins = append(ins, asm.StoreImm(asm.R2, int16(at), int64(int32(binary.NativeEndian.Uint32(f[at:]))), asm.Word))
 	}
 	return l.program(append(ins,
 		asm.LoadMapValue(asm.R3, next.FD(), 0), asm.LoadMem(asm.R4, asm.R3, 0, asm.DWord),
 		asm.Mov.Reg(asm.R5, asm.R4), asm.Add.Imm(asm.R5, 1),
-		asm.JLT.Imm(asm.R5, int32(flows), "count"), asm.Mov.Imm(asm.R5, 0), //nolint:gosec // a small count
+		asm.JLT.Imm(asm.R5, int32(flows), "count"), asm.Mov.Imm(asm.R5, 0),
 		asm.StoreMem(asm.R3, 0, asm.R5, asm.DWord).WithSymbol("count"),
 		asm.Add.Imm(asm.R4, benchPort), asm.Mov.Reg(asm.R5, asm.R4), asm.HostTo(asm.BE, asm.R5, asm.Half),
 		asm.StoreMem(asm.R2, 34, asm.R5, asm.Half),

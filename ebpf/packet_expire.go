@@ -51,7 +51,7 @@ func (p *packets) expire() (int, error) {
 	err = scan(m, func(keys []flowKey, flows []flow) error {
 		var over []flowKey
 		for i, f := range flows {
-			if int64(now)-int64(f.Seen) > int64(f.lifetime(Protocol(keys[i].Proto))) { //nolint:gosec // time since the machine booted
+			if int64(now)-int64(f.Seen) > int64(f.lifetime(Protocol(keys[i].Proto))) {
 				over = append(over, keys[i])
 			}
 		}
@@ -70,5 +70,5 @@ func monotonicNow() (uint64, error) {
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
 		return 0, fmt.Errorf("read the clock: %w", err)
 	}
-	return uint64(now.Nano()), nil //nolint:gosec // since the machine booted
+	return uint64(now.Nano()), nil
 }

@@ -325,7 +325,7 @@ func RemoveFilters() error {
 }
 
 func podKeyOf(generation uint32, index int) podKey {
-	return podKey{Generation: generation, Ifindex: uint32(index)} //nolint:gosec // the kernel's
+	return podKey{Generation: generation, Ifindex: uint32(index)}
 }
 
 // keysOf returns the entries of m, with its keys converted for a kernel map.

@@ -47,8 +47,8 @@ func portKeysOf(generation, ports uint32, r PortRange) []portKey {
 	var keys []portKey
 	for first, last := uint32(r.First), uint32(r.Last); first <= last; {
 		free := min(bits.TrailingZeros32(first|1<<16), bits.Len32(last-first+1)-1)
-		key := portKey{Bits: uint32(before + 16 - free), Generation: generation, Ports: ports, Proto: uint8(r.Protocol)} //nolint:gosec // free is at most 16
-		binary.BigEndian.PutUint16(key.Port[:], uint16(first))                                                           //nolint:gosec // at most 65535
+		key := portKey{Bits: uint32(before + 16 - free), Generation: generation, Ports: ports, Proto: uint8(r.Protocol)}
+		binary.BigEndian.PutUint16(key.Port[:], uint16(first))
 		keys = append(keys, key)
 		first += 1 << free
 	}

@@ -69,7 +69,7 @@ func (g *policyLab) has(ingress, egress uint32) map[int]Pod {
 func (g *policyLab) asks(from, network, to string, port int) bool {
 	g.t.Helper()
 	err := g.do(from, func() error {
-		c, err := net.DialTimeout(network, net.JoinHostPort(to, fmt.Sprint(port)), time.Second) //nolint:noctx // a test
+		c, err := net.DialTimeout(network, net.JoinHostPort(to, fmt.Sprint(port)), time.Second)
 		if err != nil {
 			return err
 		}
@@ -169,7 +169,7 @@ func (g *policyLab) conn(from, to string) func() error {
 	g.t.Helper()
 	var conn net.Conn
 	err := g.do(from, func() (err error) {
-		conn, err = net.Dial("tcp", net.JoinHostPort(addrOf[to][0], fmt.Sprint(podPort))) //nolint:noctx // a test
+		conn, err = net.Dial("tcp", net.JoinHostPort(addrOf[to][0], fmt.Sprint(podPort)))
 		return err
 	})
 	if err != nil {

@@ -187,7 +187,7 @@ func connectAgain(pid, number string, s connected) error {
 	}
 	defer func() { _ = unix.Close(fd) }()
 	if cookie, err := unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_COOKIE); err != nil || cookie != s.cookie {
-		return nil //nolint:nilerr // closed, and the descriptor number was reused
+		return nil
 	}
 	family, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
 	if err != nil {
@@ -198,7 +198,7 @@ func connectAgain(pid, number string, s connected) error {
 		to = &unix.SockaddrInet4{Addr: s.asked.Addr().As4(), Port: int(s.asked.Port())}
 	}
 	if peer, err := unix.Getpeername(fd); err != nil || !samePeer(peer, to) {
-		return nil //nolint:nilerr // not connected any more
+		return nil
 	}
 	return unix.Connect(fd, to)
 }

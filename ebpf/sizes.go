@@ -40,7 +40,7 @@ func setSizes(spec *ebpf.CollectionSpec, pins string, limit uint64) error {
 	if err := unix.Sysinfo(&info); err != nil {
 		return fmt.Errorf("read the size of memory: %w", err)
 	}
-	memory := uint64(info.Totalram) * uint64(info.Unit) //nolint:unconvert // 32 bits on some machines
+	memory := uint64(info.Totalram) * uint64(info.Unit)
 	factor := sizeFactor(min(memory, cmp.Or(limit, memory)))
 	for _, name := range sizedMaps {
 		m := spec.Maps[name]

@@ -70,9 +70,9 @@ func TestClosedSocketsLeaveNothing(t *testing.T) {
 	}
 	for i := range 40 { // each Service has a different backend
 		to := deaf
-		to.Addr = netip.AddrPortFrom(to.Addr.Addr(), uint16(1000+i)) //nolint:gosec // a port
+		to.Addr = netip.AddrPortFrom(to.Addr.Addr(), uint16(1000+i))
 		want[frontend(fmt.Sprintf("10.43.1.%d:53", i), UDP)] = Service{Backends: []Backend{to}}
-		to.Addr = netip.AddrPortFrom(deaf6.Addr.Addr(), uint16(1000+i)) //nolint:gosec // a port
+		to.Addr = netip.AddrPortFrom(deaf6.Addr.Addr(), uint16(1000+i))
 		want[frontend(fmt.Sprintf("[fd43::1:%d]:53", i), UDP)] = Service{Backends: []Backend{to}}
 	}
 	if err := b.Resync(want); err != nil {
@@ -203,7 +203,7 @@ func TestDatagramsOfOneSocketStayTogether(t *testing.T) {
 	to := net.UDPAddrFromAddrPort(netip.MustParseAddrPort("10.43.0.50:80"))
 	took := map[string]int{}
 	for range 40 {
-		c, err := net.ListenPacket("udp4", ":0") //nolint:noctx // a test
+		c, err := net.ListenPacket("udp4", ":0")
 		if err != nil {
 			t.Fatal(err)
 		}

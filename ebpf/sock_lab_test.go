@@ -40,7 +40,7 @@ func inNode(t *testing.T) (Config, bool) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // the test binary itself
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 		cmd.Env = append(os.Environ(), inside+"="+group)
 		cmd.SysProcAttr = &syscall.SysProcAttr{
 			Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS, UseCgroupFD: true, CgroupFD: int(dir.Fd()),
@@ -95,7 +95,7 @@ func openNode(t *testing.T, cfg Config) *Balancer {
 // named starts a server that answers each TCP connection and UDP packet with its own address.
 func named(t *testing.T, addr string) Backend {
 	t.Helper()
-	l, err := net.Listen("tcp", addr+":0") //nolint:noctx // a test
+	l, err := net.Listen("tcp", addr+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +135,7 @@ func frontend(addr string, p Protocol) Frontend {
 
 func connect(t *testing.T, network, addr string) (net.Conn, string) {
 	t.Helper()
-	c, err := net.DialTimeout(network, addr, 20*time.Second) //nolint:noctx // a test
+	c, err := net.DialTimeout(network, addr, 20*time.Second)
 	if err != nil {
 		t.Fatalf("connect: %v", err)
 	}

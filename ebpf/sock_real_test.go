@@ -111,10 +111,10 @@ func TestSocketsReachServices(t *testing.T) {
 		}
 	}
 	for addr, want := range map[string]error{"10.43.0.51:80": unix.ECONNREFUSED, "[fd43::51]:80": unix.ECONNREFUSED, "10.43.0.52:80": unix.ETIMEDOUT} {
-		if _, err := net.Dial("tcp", addr); !errors.Is(err, want) { //nolint:noctx // a test
+		if _, err := net.Dial("tcp", addr); !errors.Is(err, want) {
 			t.Errorf("tcp %s: %v, want %v", addr, err, want)
 		}
-		c, err := net.Dial("udp", addr) //nolint:noctx // a test
+		c, err := net.Dial("udp", addr)
 		if err != nil {
 			t.Errorf("udp %s: connect fails: %v", addr, err)
 			continue
@@ -214,7 +214,7 @@ func TestRestartsAndChurnFailNoConnect(t *testing.T) {
 	go func() {
 		defer close(failed)
 		for ctx.Err() == nil {
-			c, err := net.Dial("tcp", "10.43.0.50:80") //nolint:noctx // a test
+			c, err := net.Dial("tcp", "10.43.0.50:80")
 			if err != nil {
 				failed <- err
 				return

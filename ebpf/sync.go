@@ -106,7 +106,7 @@ func (b *Balancer) plan(f Frontend, s Service) (*change, error) {
 	}
 	key, slots := keyOf(f), slotsOf(s)
 	draining := drainingOf(f, s, slots)
-	next := &entry{service: service{Slots: uint32(len(slots)), Affinity: affinitySeconds(s.Affinity)}} //nolint:gosec // bounded by memory
+	next := &entry{service: service{Slots: uint32(len(slots)), Affinity: affinitySeconds(s.Affinity)}}
 	if len(slots) <= near {
 		next.service.Flags |= serviceNear
 	} else {
@@ -129,16 +129,16 @@ func (b *Balancer) plan(f Frontend, s Service) (*change, error) {
 	old, known := b.entries[key]
 	same := known && old.digest == next.digest
 	if same && old.table == 0 {
-		return nil, nil //nolint:nilnil // nothing to change
+		return nil, nil
 	}
 	c := &change{front: f, name: s.Name, key: key, old: old, next: next, slots: slots}
 	if hasTable(key, next.service) {
 		c.table, next.service.Slots = tableOf(slots)
-		next.parts = uint32(len(c.table)) //nolint:gosec // bounded by the size of a table
+		next.parts = uint32(len(c.table))
 	}
 	if same && old.table == b.sum(c.table) {
 		old.table = 0
-		return nil, nil //nolint:nilnil // nothing to change
+		return nil, nil
 	}
 	if known {
 		next.service.ID = old.service.ID
@@ -149,7 +149,7 @@ func (b *Balancer) plan(f Frontend, s Service) (*change, error) {
 	if hasMembers(key, next.service) {
 		next.members = map[memberKey]uint8{}
 		for _, to := range slices.Concat(slots, draining) {
-			next.members[memberKey{ID: next.service.ID, Addr: to.Addr, Port: to.Port}] = uint8(to.Flags) //nolint:gosec // two bits
+			next.members[memberKey{ID: next.service.ID, Addr: to.Addr, Port: to.Port}] = uint8(to.Flags)
 		}
 	}
 	for _, key := range sources {
@@ -224,10 +224,10 @@ func (b *Balancer) write(some []*change) error {
 	var flags []uint8
 	for _, c := range some {
 		for i, slot := range c.slots[:c.next.slots] {
-			slotKeys, slots = append(slotKeys, slotKey{c.next.service.Set, uint32(i)}), append(slots, slot) //nolint:gosec // an index
+			slotKeys, slots = append(slotKeys, slotKey{c.next.service.Set, uint32(i)}), append(slots, slot)
 		}
 		for i, part := range c.table {
-			tableKeys, tables = append(tableKeys, slotKey{c.next.service.Set, uint32(i)}), append(tables, part) //nolint:gosec // an index
+			tableKeys, tables = append(tableKeys, slotKey{c.next.service.Set, uint32(i)}), append(tables, part)
 		}
 		for key, of := range c.next.members {
 			memberKeys, flags = append(memberKeys, key), append(flags, of)

@@ -63,7 +63,7 @@ type Agent struct {
 	metadata metadata
 	members  map[string]Member
 	leader   string
-	term     uint64
+	leaders  uint64
 	since    time.Time // start of the term
 	links    map[string]*link
 
@@ -115,7 +115,7 @@ func New(cfg Config) (*Agent, error) {
 	a.catching = gather.New(a.CatchUp, 1, catchUpEvery)
 	a.exchange = exchange.New(cfg.Store, partitions{a}, cfg.AckWait)
 	a.members = map[string]Member{cfg.Name: a.self(a.started)}
-	a.leader, a.term, a.since = cfg.Name, 1, a.started
+	a.leader, a.leaders, a.since = cfg.Name, 1, a.started
 	if cfg.Shared != nil {
 		a.metadata.history = true
 		a.members[cfg.Name] = a.self(a.started)

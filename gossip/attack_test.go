@@ -158,7 +158,7 @@ func TestNonMembersAreRejected(t *testing.T) {
 	other := newAuthority(t)
 	try := func(what string, cfg *tls.Config) error {
 		t.Helper()
-		cfg.InsecureSkipVerify = true //nolint:gosec // this client plays the non-member
+		cfg.InsecureSkipVerify = true
 		c := tls.Client(n1.dial(), cfg)
 		defer c.Close() //nolint:errcheck // test code
 		if err := c.SetDeadline(time.Now().Add(time.Minute)); err != nil {
@@ -205,7 +205,7 @@ func TestMisbehavingMember(t *testing.T) {
 		t.Helper()
 		c := tls.Client(n1.dial(), &tls.Config{
 			NextProtos: []string{gossip.ProtocolStore}, Certificates: []tls.Certificate{member},
-			InsecureSkipVerify: true, //nolint:gosec // test code
+			InsecureSkipVerify: true,
 		})
 		if err := c.HandshakeContext(t.Context()); err != nil {
 			t.Fatal(err)
@@ -213,7 +213,7 @@ func TestMisbehavingMember(t *testing.T) {
 		return c
 	}
 	message := func(kind byte, body []byte) []byte {
-		return append(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), kind), body...) //nolint:gosec // small
+		return append(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), kind), body...)
 	}
 	text := func(s string) []byte { return append([]byte{byte(len(s))}, s...) }
 	hello := func(cluster, name string) []byte {
@@ -335,7 +335,7 @@ func TestJoinHookGetsNonMembers(t *testing.T) {
 	}
 	n1.start()
 	<-n1.agent.Ready()
-	c := tls.Client(n1.dial(), &tls.Config{RootCAs: a.pool, NextProtos: []string{gossip.ProtocolJoin}, InsecureSkipVerify: true}) //nolint:gosec // test code
+	c := tls.Client(n1.dial(), &tls.Config{RootCAs: a.pool, NextProtos: []string{gossip.ProtocolJoin}, InsecureSkipVerify: true})
 	if err := c.HandshakeContext(t.Context()); err != nil {
 		t.Fatal(err)
 	}

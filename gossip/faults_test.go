@@ -24,7 +24,7 @@ func TestRandomFaults(t *testing.T) {
 	for _, seed := range seeds {
 		t.Run(strconv.FormatUint(seed, 10), func(t *testing.T) {
 			inBubble(t, 5, func(t *testing.T, c *simulate.Cluster) {
-				f := &faults{t: t, c: c, rng: rand.New(rand.NewPCG(seed, 7)), acked: map[string]bool{}} //nolint:gosec // the random sequence must be reproducible
+				f := &faults{t: t, c: c, rng: rand.New(rand.NewPCG(seed, 7)), acked: map[string]bool{}}
 				c.Net.Lose(0.02)
 				start(t, c)
 				writeMemberRecords(t, c.Nodes[0], c.Nodes...)

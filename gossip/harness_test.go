@@ -119,11 +119,11 @@ func newMachine(t *testing.T, a *authority, number int, name string) *machine {
 	m := &machine{t: t, name: name, addr: loopback.Addr(t), fs: vfs.NewMem(), identity: &identity{}}
 	m.identity.set(a.issue(t, name), a.pool)
 	m.storeCfg = store.DefaultConfig("store")
-	m.storeCfg.FS, m.storeCfg.Node = m.fs, crdt.NodeNumber(number) //nolint:gosec // test code
+	m.storeCfg.FS, m.storeCfg.Node = m.fs, crdt.NodeNumber(number)
 	m.storeCfg.BallastBytes, m.storeCfg.MinFreeBytes = 0, 0
 	m.storeCfg.Fingerprint = name
 	m.cfg = gossip.DefaultConfig()
-	m.cfg.Name, m.cfg.Number = name, crdt.NodeNumber(number) //nolint:gosec // test code
+	m.cfg.Name, m.cfg.Number = name, crdt.NodeNumber(number)
 	m.cfg.Machine = machineOf(name)
 	m.cfg.Cluster, m.cfg.Version = "test", "v1.2.3"
 	m.cfg.Bind, m.cfg.Identity = m.addr, m.identity.get

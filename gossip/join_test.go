@@ -28,10 +28,10 @@ import (
 func object(rng *rand.Rand, i, size int) []byte {
 	random := make([]byte, size*3/8)
 	for j := range random {
-		random[j] = byte(rng.Uint32()) //nolint:gosec // test code
+		random[j] = byte(rng.Uint32())
 	}
 	text := base64.StdEncoding.EncodeToString(random)
-	uid := rand.New(rand.NewPCG(uint64(i), 3)) //nolint:gosec // test code
+	uid := rand.New(rand.NewPCG(uint64(i), 3))
 	head := fmt.Sprintf(`{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"object-%d","namespace":"default","uid":"%08x-%04x-4000-8000-%012x","resourceVersion":"1"},"data":{"random":%q,"plain":"`,
 		i, uid.Uint32(), uid.Uint32()>>16, uid.Uint64()>>16, text)
 	plain := bytes.Repeat([]byte("listen 0.0.0.0:8080; upstream backend; "), size)
@@ -74,7 +74,7 @@ func TestJoin(t *testing.T) {
 func repair(t *testing.T, first, second *machine, sent *meter) {
 	t.Helper()
 	second.stop()
-	rng := rand.New(rand.NewPCG(2, 2)) //nolint:gosec // test code
+	rng := rand.New(rand.NewPCG(2, 2))
 	values, keys := 0, 0
 	for i := range 100 {
 		value := object(rng, i, 5000)
@@ -169,7 +169,7 @@ func fill(t *testing.T, m *machine, count int) {
 	const writers = 64
 	for w := range writers {
 		group.Go(func() {
-			rng := rand.New(rand.NewPCG(1, uint64(w))) //nolint:gosec // test code
+			rng := rand.New(rand.NewPCG(1, uint64(w)))
 			for i := w; i < count; i += writers {
 				key := fmt.Appendf(nil, "/registry/configmaps/default/object-%d", i)
 				if _, err := m.store.Txn(t.Context(), store.Txn{Then: []store.Op{{Kind: store.OpPut, Key: key, Value: object(rng, i, 5000)}}}); err != nil {

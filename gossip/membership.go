@@ -227,8 +227,8 @@ func (w *membersLoop) compute(now time.Time, unconfirmed, gone []string) {
 	leader, _ := Elect(sorted(members))
 	if leader.Name != a.leader {
 		a.leader, a.since = leader.Name, now
-		a.term++
-		a.log.Info("leader changed", "leader", leader.Name, "term", a.term)
+		a.leaders++
+		a.log.Info("leader changed", "leader", leader.Name, "leaders", a.leaders)
 	}
 	a.mu.Unlock()
 	a.reportLivePeers(members)

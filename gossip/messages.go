@@ -35,12 +35,12 @@ func readAges(r *wire.Reader, self, lead *seniority) {
 	self.age, lead.startTime, lead.age = readAge(r), crdt.Timestamp(r.Uint()), readAge(r)
 }
 
-func readAge(r *wire.Reader) time.Duration { return time.Duration(min(r.Uint(), math.MaxInt64)) } //nolint:gosec // bounded
+func readAge(r *wire.Reader) time.Duration { return time.Duration(min(r.Uint(), math.MaxInt64)) }
 
 func appendAges(w *wire.Writer, self, lead seniority) {
-	w.Uint(uint64(self.age)) //nolint:gosec // not negative
+	w.Uint(uint64(self.age))
 	w.Uint(uint64(lead.startTime))
-	w.Uint(uint64(lead.age)) //nolint:gosec // not negative
+	w.Uint(uint64(lead.age))
 }
 
 // The modes of a hello.

@@ -61,7 +61,7 @@ func TestStartTimeIsCorrected(t *testing.T) {
 // the member with the longest uptime leads, and its start time has never changed.
 func TestStartTimesConvergeInUptimeOrder(t *testing.T) {
 	now := time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
-	rng := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // test code
+	rng := rand.New(rand.NewPCG(1, 2))
 	for round := range 200 {
 		all := make([]seniority, 2+rng.IntN(8))
 		for i := range all {

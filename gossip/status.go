@@ -10,18 +10,18 @@ import (
 
 // Status is one node's view of the cluster, for users and tests.
 type Status struct {
-	Self      string         `json:"self"`
-	Cluster   string         `json:"cluster"`
-	Leader    string         `json:"leader"` // empty: none
-	Term      uint64         `json:"term"`   // leaders this node has seen since it started
-	TermSince time.Time      `json:"termSince,omitzero"`
-	Digest    string         `json:"digest"` // of the replicated content
-	Revision  int64          `json:"revision"`
-	Vector    crdt.Vector    `json:"vector"`
-	Stable    crdt.Vector    `json:"stable,omitempty"` // what every known member has
-	Members   []MemberStatus `json:"members"`
-	Acks      AckCounts      `json:"acks"`
-	Refused   RefuseCounts   `json:"refused"`
+	Self        string         `json:"self"`
+	Cluster     string         `json:"cluster"`
+	Leader      string         `json:"leader"` // empty: none
+	Leaders     uint64         `json:"term"`   // leaders this node has seen since it started
+	LeaderSince time.Time      `json:"termSince,omitzero"`
+	Digest      string         `json:"digest"` // of the replicated content
+	Revision    int64          `json:"revision"`
+	Vector      crdt.Vector    `json:"vector"`
+	Stable      crdt.Vector    `json:"stable,omitempty"` // what every known member has
+	Members     []MemberStatus `json:"members"`
+	Acks        AckCounts      `json:"acks"`
+	Refused     RefuseCounts   `json:"refused"`
 }
 
 // MemberStatus is a member and the replication between it and this node.
@@ -82,7 +82,7 @@ func (a *Agent) Status() Status {
 		Vector: vector.Clone(), Stable: a.stability.get().Clone(), Acks: a.exchange.Acks.Count(),
 	}
 	a.mu.Lock()
-	s.Leader, s.Term, s.TermSince = a.leader, a.term, a.since
+	s.Leader, s.Leaders, s.LeaderSince = a.leader, a.leaders, a.since
 	if a.history != nil {
 		confirmed := a.cfg.Shared.Confirmed()
 		s.Acks.Peer, s.Acks.Alone = s.Acks.Peer+confirmed.Peer, s.Acks.Alone+confirmed.Alone

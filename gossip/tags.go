@@ -84,7 +84,7 @@ func parseMetadata(tags map[string]string) metadata {
 		return u
 	}
 	c := metadata{
-		number:    crdt.NodeNumber(number(tagNumber, 16)), //nolint:gosec // parsed as 16 bits
+		number:    crdt.NodeNumber(number(tagNumber, 16)),
 		origin:    crdt.Origin(number(tagOrigin, 64)),
 		startTime: crdt.Timestamp(number(tagStartTime, 64)),
 		version:   tags[tagVersion],

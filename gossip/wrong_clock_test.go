@@ -36,7 +36,7 @@ func wrongAtStart(c *simulate.Cluster, name string, by, after time.Duration) {
 func terms(nodes []*simulate.Node) []uint64 {
 	var out []uint64
 	for _, n := range nodes {
-		out = append(out, n.Agent.Status().Term)
+		out = append(out, n.Agent.Status().Leaders)
 	}
 	return out
 }

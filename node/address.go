@@ -19,7 +19,7 @@ func (n *Node) addressComponent() component {
 		group, watching := errgroup.WithContext(ctx)
 		ips := n.cfg.NodeIPs()
 		var missing atomic.Int32
-		missing.Store(int32(len(ips))) //nolint:gosec // two at most
+		missing.Store(int32(len(ips)))
 		for _, ip := range ips {
 			watcher := address.Watcher{IP: ip, Log: n.log}
 			if n.cfg.Detected(ip) {

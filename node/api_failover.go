@@ -101,7 +101,7 @@ func otherServers(members []gossip.MemberRecord, self string, live []join.Live) 
 		if m.Name == self || m.API == 0 {
 			continue
 		}
-		server := netip.AddrPortFrom(m.Address.Addr(), uint16(m.API)) //nolint:gosec // a port, checked when that member started
+		server := netip.AddrPortFrom(m.Address.Addr(), uint16(m.API))
 		if slices.ContainsFunc(live, func(l join.Live) bool { return l.Name == m.Name }) {
 			first = append(first, server)
 		} else {

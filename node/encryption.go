@@ -45,7 +45,7 @@ func (n *Node) configureEncryption(cfg *mootnet.Config, r *replica) {
 			other := mootnet.Member{Name: m.Name, Machine: m.Machine, Port: m.Address, Alive: live[m.Name]}
 			if m.Encryption != nil {
 				other.Key, other.NodeTraffic = m.Encryption.Key, m.Encryption.NodeTraffic
-				other.Endpoint = netip.AddrPortFrom(m.Address.Addr(), uint16(m.Encryption.Port)) //nolint:gosec // a port
+				other.Endpoint = netip.AddrPortFrom(m.Address.Addr(), uint16(m.Encryption.Port))
 			}
 			out = append(out, other)
 		}

@@ -14,16 +14,17 @@ import (
 	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/sched"
+	"github.com/mootkube/moot/sched/nodes"
 )
 
-// termRetry is the delay after a term failed.
-const termRetry = time.Second
+// tenureRetry is the delay after a tenure failed.
+const tenureRetry = time.Second
 
-// leaderComponent runs the controllers and the scheduler, one term after another, while this node
+// leaderComponent runs the controllers and the scheduler, one tenure after another, while this node
 // is the leader.
 func (n *Node) leaderComponent(keys *pki.Bundle, exits *sched.Exits, r *replica, nodePorts utilnet.PortRange) (component, error) {
 	agent := r.agent
-	cfg := n.termConfig(keys, exits, agent)
+	cfg := n.tenureConfig(keys, exits, agent)
 	cfg.Remove = func(ctx context.Context, name string) error { // called when the member's machine no longer exists
 		if err := agent.CheckDead(ctx, name); err != nil {
 			return err
@@ -53,10 +54,10 @@ func (n *Node) leaderComponent(keys *pki.Bundle, exits *sched.Exits, r *replica,
 			if !awaitLeading(ctx, agent, changed) {
 				return nil
 			}
-			cfg.Term++
-			if err := n.runTerm(ctx, r, cfg); err != nil {
-				n.log.Error("leadership term failed; retrying", "term", cfg.Term, "err", err)
-				if !wake.Sleep(ctx, termRetry) {
+			cfg.Tenure++
+			if err := n.runTenure(ctx, r, cfg); err != nil {
+				n.log.Error("tenure failed; retrying", "tenure", cfg.Tenure, "err", err)
+				if !wake.Sleep(ctx, tenureRetry) {
 					return nil
 				}
 			}
@@ -64,19 +65,19 @@ func (n *Node) leaderComponent(keys *pki.Bundle, exits *sched.Exits, r *replica,
 	}}, nil
 }
 
-// runTerm runs one term. It returns when this node is no longer the leader, when the controllers
-// need a restart, when ctx ends, or when the term fails.
-func (n *Node) runTerm(ctx context.Context, r *replica, cfg sched.Config) error {
+// runTenure runs one tenure. It returns when this node is no longer the leader, when the controllers
+// need a restart, when ctx ends, or when the tenure fails.
+func (n *Node) runTenure(ctx context.Context, r *replica, cfg sched.Config) error {
 	agent := r.agent
-	term, end := context.WithCancel(ctx)
+	tenure, end := context.WithCancel(ctx)
 	defer end()
 	changed, cancel := agent.Subscribe()
 	defer cancel()
 	sideChanged, cancelSide := r.once.agent.Subscribe()
 	defer cancelSide()
-	toTerm := wake.New()
+	toTenure := wake.New()
 	var outdated func() bool
-	cfg.Component, outdated = r.once.forTerm(toTerm)
+	cfg.Component, outdated = r.once.forTenure(toTenure)
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
@@ -85,30 +86,30 @@ func (n *Node) runTerm(ctx context.Context, r *replica, cfg sched.Config) error 
 			select {
 			case <-changed:
 			case <-sideChanged:
-				toTerm.Fire()
-			case <-term.Done():
+				toTenure.Fire()
+			case <-tenure.Done():
 				return
 			}
 		}
 	}()
 	defer func() { end(); <-watched }()
 	// Catch up first: controllers that act on stale state would undo newer changes.
-	if err := agent.CatchUp(term); err != nil && term.Err() == nil {
+	if err := agent.CatchUp(tenure); err != nil && tenure.Err() == nil {
 		n.log.Warn("could not catch up with the other members; leading anyway", "err", err)
 	}
-	if term.Err() != nil {
+	if tenure.Err() != nil {
 		return nil
 	}
 	changes, stop := agent.Subscribe()
 	defer stop()
 	cfg.Changed = changes
 	defer n.board.update(func(s *control.Status) { s.Leading = nil })
-	err := sched.Run(term, cfg)
+	err := sched.Run(tenure, cfg)
 	if errors.Is(err, sched.ErrLeftBehind) {
-		n.log.Error("goroutines of an ended term are still running; they cannot write, but use memory", "term", cfg.Term, "err", err)
+		n.log.Error("goroutines of an ended tenure are still running; they cannot write, but use memory", "tenure", cfg.Tenure, "err", err)
 		return nil
 	}
-	if term.Err() != nil {
+	if tenure.Err() != nil {
 		return nil
 	}
 	return err
@@ -131,7 +132,7 @@ func awaitLeading(ctx context.Context, agent *gossip.Agent, changed <-chan struc
 	return ctx.Err() == nil
 }
 
-func (n *Node) termConfig(keys *pki.Bundle, exits *sched.Exits, agent *gossip.Agent) sched.Config {
+func (n *Node) tenureConfig(keys *pki.Bundle, exits *sched.Exits, agent *gossip.Agent) sched.Config {
 	cfg := sched.DefaultConfig()
 	cfg.Log, cfg.StateDir, cfg.Exits = n.log, n.cfg.StateDir, exits
 	cfg.API = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), n.cfg.APIAddr().Port())
@@ -142,18 +143,18 @@ func (n *Node) termConfig(keys *pki.Bundle, exits *sched.Exits, agent *gossip.Ag
 	cfg.ControllerArgs, cfg.SchedulerArgs = n.cfg.ControllerArgs, n.cfg.SchedulerArgs
 	cfg.Node, cfg.RebalanceAfter = n.cfg.NodeName, n.cfg.RebalanceAfter
 	cfg.APIServers = func() []netip.AddrPort { return apiServers(agent.Members()) }
-	cfg.Nodes = func() []sched.NodeHealth { return healthOf(agent) }
-	cfg.Report = func(r sched.Report) { n.board.update(func(s *control.Status) { s.Leading = &r }) }
+	cfg.Nodes = func() []nodes.Health { return healthOf(agent) }
+	cfg.Report = func(r nodes.Report) { n.board.update(func(s *control.Status) { s.Leading = &r }) }
 	return cfg
 }
 
 // healthOf converts the members' gossip state into node health for the controllers.
-func healthOf(agent *gossip.Agent) []sched.NodeHealth {
+func healthOf(agent *gossip.Agent) []nodes.Health {
 	members := agent.Members()
-	out := make([]sched.NodeHealth, 0, len(members))
+	out := make([]nodes.Health, 0, len(members))
 	for _, m := range members {
-		out = append(out, sched.NodeHealth{
-			Name: m.Name, State: sched.NodeState(m.State), Since: m.Since, Until: m.Until, Silent: m.Silent,
+		out = append(out, nodes.Health{
+			Name: m.Name, State: nodes.State(m.State), Since: m.Since, Until: m.Until, Silent: m.Silent,
 			StartTime: uint64(m.StartTime), Unheard: m.Unheard, KubeletDown: m.NoPods, Merging: !m.Self && agent.MergesFrom(m.Name),
 		})
 	}

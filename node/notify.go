@@ -25,7 +25,7 @@ type Notifier struct {
 func TakeNotifier() (Notifier, error) {
 	n := Notifier{socket: os.Getenv("NOTIFY_SOCKET")}
 	usec, _ := strconv.ParseUint(os.Getenv("WATCHDOG_USEC"), 10, 50) // unset without a watchdog
-	n.watchdog = time.Duration(usec) * time.Microsecond              //nolint:gosec // parsed as 50 bits
+	n.watchdog = time.Duration(usec) * time.Microsecond
 	for _, name := range []string{"NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"} {
 		if err := os.Unsetenv(name); err != nil {
 			return n, fmt.Errorf("unset %s: %w", name, err)

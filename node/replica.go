@@ -72,7 +72,7 @@ func (n *Node) openReplica(m *datadir.Membership, keys *pki.Bundle) (*replica, e
 	gossipCfg.Log, gossipCfg.Name, gossipCfg.Number = n.log, m.Name, m.Number
 	gossipCfg.StartTime = crdt.TimestampAt(time.Now())
 	gossipCfg.Cluster, gossipCfg.Version = keys.Cluster, version.Moot
-	gossipCfg.Bind = netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(n.cfg.Port)) //nolint:gosec // Validate bounds the port
+	gossipCfg.Bind = netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(n.cfg.Port))
 	gossipCfg.Advertise, gossipCfg.API = n.cfg.PeerAddr(), n.cfg.APIAddr()
 	gossipCfg.Identity, gossipCfg.Keys, gossipCfg.Boot = identity.TLS, gossipKeys, r.boot
 	machine, err := join.Machine(n.cfg.DataDir)

@@ -24,7 +24,7 @@ import (
 	"github.com/mootkube/moot/node/lockout"
 	"github.com/mootkube/moot/node/once"
 	"github.com/mootkube/moot/node/pki"
-	"github.com/mootkube/moot/sched"
+	"github.com/mootkube/moot/sched/nodes"
 )
 
 // parkWithin limits how long a stopping daemon waits for the other members to record its stop.
@@ -152,15 +152,15 @@ func (o *runOnce) confirm(ctx context.Context) error {
 	return err
 }
 
-// forTerm returns the primary component for one leadership term, or nil while partition policies
+// forTenure returns the primary component for one tenure, or nil while partition policies
 // are not enforced. outdated reports whether the controllers need a restart.
-func (o *runOnce) forTerm(changed <-chan struct{}) (c *sched.Component, outdated func() bool) {
+func (o *runOnce) forTenure(changed <-chan struct{}) (c *nodes.Component, outdated func() bool) {
 	o.refused.Store(false)
 	enforced := o.agent.Status().Enforced
 	if enforced {
-		c = &sched.Component{Changed: changed, Confirm: o.agent.Confirm, Side: func() sched.Side {
+		c = &nodes.Component{Changed: changed, Confirm: o.agent.Confirm, Side: func() nodes.Side {
 			s := o.agent.Status()
-			return sched.Side{Primary: s.Primary, Why: s.Why, Parked: s.Parked, Fenced: s.Fenced, Older: *cmp.Or(o.withoutPins.Load(), new([]string))}
+			return nodes.Side{Primary: s.Primary, Why: s.Why, Parked: s.Parked, Fenced: s.Fenced, Older: *cmp.Or(o.withoutPins.Load(), new([]string))}
 		}}
 	}
 	return c, func() bool {

@@ -24,9 +24,9 @@ func TestPrimaryFile(t *testing.T) {
 	if state, err := loadPrimary(file); err != nil || !reflect.DeepEqual(state, primary.State{}) {
 		t.Errorf("a directory of an older version: %+v, %v", state, err)
 	}
-	term := primary.Term{Number: 7, Leader: "a"}
-	want := primary.State{Promised: term, Record: primary.Record{
-		Term: term, Formed: true, Absent: []primary.Member{{Name: "n2", ID: "b"}},
+	ballot := primary.Ballot{Number: 7, Leader: "a"}
+	want := primary.State{Promised: ballot, Record: primary.Record{
+		Ballot: ballot, Formed: true, Absent: []primary.Member{{Name: "n2", ID: "b"}},
 		Components: []primary.Component{{Members: []primary.Member{{Name: "n1", ID: "a", StopsWithin: 12 * time.Second}}, Decider: "a"}},
 		Parked:     []primary.Parked{{Member: primary.Member{Name: "n3", ID: "c"}, Identities: []string{"ns/db-0"}}},
 	}}

@@ -71,7 +71,7 @@ func (n *Node) portsComponent(keys *pki.Bundle) (component, error) {
 	}
 	for _, number := range []int{n.cfg.APIPort, n.cfg.Port, config.KubeletPort, n.cfg.OverlayPort, n.cfg.EncryptionPort} {
 		for _, protocol := range []corev1.Protocol{corev1.ProtocolTCP, corev1.ProtocolUDP} {
-			cfg.Never = append(cfg.Never, loadbalancer.Port{Protocol: protocol, Number: int32(number)}) //nolint:gosec // Validate bounds ports
+			cfg.Never = append(cfg.Never, loadbalancer.Port{Protocol: protocol, Number: int32(number)})
 		}
 	}
 	holder, err := ports.New(cfg)

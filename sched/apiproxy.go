@@ -12,19 +12,19 @@ import (
 )
 
 const (
-	maxTerm     = 1<<22 - 1 // the number of loopback addresses that [proxyAddr] has
+	maxTenure   = 1<<22 - 1 // the number of loopback addresses that [proxyAddr] has
 	dialTimeout = 5 * time.Second
 	acceptPause = 50 * time.Millisecond
 )
 
-// proxyAddr returns the term's loopback address, between 127.64.0.1 and 127.127.255.255. Every term
-// of a process has a different one, so a client of an old term never reaches the proxy of a later
-// term.
-func proxyAddr(term uint64) netip.Addr {
-	return netip.AddrFrom4([4]byte{127, 64 | byte(term>>16), byte(term >> 8), byte(term)})
+// proxyAddr returns the tenure's loopback address, between 127.64.0.1 and 127.127.255.255. Every tenure
+// of a process has a different one, so a client of an old tenure never reaches the proxy of a later
+// tenure.
+func proxyAddr(tenure uint64) netip.Addr {
+	return netip.AddrFrom4([4]byte{127, 64 | byte(tenure>>16), byte(tenure >> 8), byte(tenure)})
 }
 
-// apiProxy forwards a term's connections to the API server until it is revoked. It does not inspect
+// apiProxy forwards a tenure's connections to the API server until it is revoked. It does not inspect
 // them: they use TLS from end to end.
 //
 // After a long pause of this process another node may be the leader. The proxy then closes by
@@ -40,20 +40,20 @@ type apiProxy struct {
 	conns   map[*net.TCPConn]bool // both ends of each forwarded connection
 }
 
-// startProxy listens on the term's address and forwards to target until the proxy is revoked or the
+// startProxy listens on the tenure's address and forwards to target until the proxy is revoked or the
 // watchdog p detects a pause.
-func startProxy(ctx context.Context, term uint64, target netip.AddrPort, p *watchdog) (*apiProxy, error) {
-	addr := netip.AddrPortFrom(proxyAddr(term), 0)
+func startProxy(ctx context.Context, tenure uint64, target netip.AddrPort, p *watchdog) (*apiProxy, error) {
+	addr := netip.AddrPortFrom(proxyAddr(tenure), 0)
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp4", addr.String())
 	if err != nil {
-		return nil, fmt.Errorf("start API proxy of term %d: %w", term, err)
+		return nil, fmt.Errorf("start API proxy of tenure %d: %w", tenure, err)
 	}
 	g := &apiProxy{listener: listener, target: target.String(), watchdog: p, conns: map[*net.TCPConn]bool{}}
 	g.wait.Go(g.accept)
 	return g, nil
 }
 
-// url is where clients of the term reach the API server.
+// url is where clients of the tenure reach the API server.
 func (g *apiProxy) url() string { return "https://" + g.listener.Addr().String() }
 
 func (g *apiProxy) accept() {
@@ -136,7 +136,7 @@ func (g *apiProxy) drop(conn *net.TCPConn) {
 }
 
 // revoke resets every connection and refuses new ones forever. When it returns, no request of the
-// term is on its way to the API server.
+// tenure is on its way to the API server.
 func (g *apiProxy) revoke() {
 	g.closeAll()
 	g.wait.Wait()

@@ -65,18 +65,18 @@ func (e *echo) seen() int {
 	return e.lines
 }
 
-func mustOpen(t *testing.T, term uint64, target netip.AddrPort) *apiProxy {
+func mustOpen(t *testing.T, tenure uint64, target netip.AddrPort) *apiProxy {
 	t.Helper()
-	return mustOpenWith(t, term, target, time.Hour)
+	return mustOpenWith(t, tenure, target, time.Hour)
 }
 
-func mustOpenWith(t *testing.T, term uint64, target netip.AddrPort, limit time.Duration) *apiProxy {
+func mustOpenWith(t *testing.T, tenure uint64, target netip.AddrPort, limit time.Duration) *apiProxy {
 	t.Helper()
 	p, err := newWatchdog(limit)
 	if err != nil {
 		t.Fatal(err)
 	}
-	g, err := startProxy(t.Context(), term, target, p)
+	g, err := startProxy(t.Context(), tenure, target, p)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,7 +140,7 @@ func TestRevokedProxyLetsNothingThrough(t *testing.T) {
 		_, writeErr := fmt.Fprintln(conn, "after")
 		_, readErr := conn.Read(make([]byte, 1))
 		if writeErr == nil && readErr == nil {
-			t.Error("a connection of the revoked term still works")
+			t.Error("a connection of the revoked tenure still works")
 		}
 	}
 	if conn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", addr); !errors.Is(err, syscall.ECONNREFUSED) {
@@ -149,9 +149,9 @@ func TestRevokedProxyLetsNothingThrough(t *testing.T) {
 	if server.seen() != seen {
 		t.Errorf("%d lines arrived after revoking", server.seen()-seen)
 	}
-	// The next term's proxy has another address, whatever port it gets.
+	// The next tenure's proxy has another address, whatever port it gets.
 	if next := mustOpen(t, 3, server.addr); next.listener.Addr().(*net.TCPAddr).IP.Equal(g.listener.Addr().(*net.TCPAddr).IP) {
-		t.Error("two terms share an address")
+		t.Error("two tenures share an address")
 	}
 	g.revoke() // revoking twice has no effect
 }
@@ -210,10 +210,10 @@ func TestProxyWithoutServer(t *testing.T) {
 }
 
 func TestProxyAddr(t *testing.T) {
-	tests := map[uint64]string{1: "127.64.0.1", 256: "127.64.1.0", 65536: "127.65.0.0", maxTerm: "127.127.255.255"}
-	for term, want := range tests {
-		if got := proxyAddr(term).String(); got != want {
-			t.Errorf("term %d at %s, want %s", term, got, want)
+	tests := map[uint64]string{1: "127.64.0.1", 256: "127.64.1.0", 65536: "127.65.0.0", maxTenure: "127.127.255.255"}
+	for tenure, want := range tests {
+		if got := proxyAddr(tenure).String(); got != want {
+			t.Errorf("tenure %d at %s, want %s", tenure, got, want)
 		}
 	}
 }

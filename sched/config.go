@@ -4,23 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"path/filepath"
 	"time"
 
 	utilnet "k8s.io/apimachinery/pkg/util/net"
+
+	"github.com/mootkube/moot/sched/nodes"
 )
 
-// Config configures one leadership term. Start from [DefaultConfig].
+// Config configures one tenure. Start from [DefaultConfig].
 type Config struct {
-	Log *slog.Logger
+	nodes.Config
 
-	// Term identifies this term within the process. It must be greater than the previous term's
-	// number.
-	Term uint64
-
-	StateDir string         // holds this term's kubeconfigs; lost on reboot
+	StateDir string         // holds this tenure's kubeconfigs; lost on reboot
 	API      netip.AddrPort // where the node's own API server listens
 
 	// Paths of the kubeconfigs of the three identities. Their server address is ignored.
@@ -33,65 +30,21 @@ type Config struct {
 	ServiceCIDRs      []netip.Prefix
 	NodePorts         utilnet.PortRange // the API server's node port range
 
-	// NodeGrace is how long a member may run without a kubelet before its Node is marked as lost.
-	// The user's node-monitor-grace-period overrides it. If Nodes is nil, it is how long a node may
-	// go without a heartbeat.
-	NodeGrace time.Duration
-
 	// APIServers lists the addresses of all reachable API servers, without suspect and restarting
 	// members. It must be fast and safe to call at any time. Its last non-empty result becomes the
 	// endpoints of default/kubernetes.
 	APIServers func() []netip.AddrPort
 
-	// Node is the name of this node. Only its own kubelet renews its Lease.
-	Node string
-	// Nodes lists all members, including this node and members that are dead or have left. It must
-	// be fast and safe to call at any time. If it is nil, Leases alone decide about node health, as
-	// upstream.
-	Nodes func() []NodeHealth
 	// Remove removes a dead member from the member list after its machine was deleted. It refuses
 	// to remove a reachable member. Nil disables node autoscaling.
 	Remove func(ctx context.Context, node string) error
 	// Changed, if not nil, signals that the result of Nodes or APIServers may have changed. This
-	// term must be the channel's only reader.
+	// tenure must be the channel's only reader.
 	Changed <-chan struct{}
 
-	// Component is nil while partition policies are not enforced. This side then counts as
-	// primary, and pods that must not run twice are deleted after EvictionDelay.
-	Component *Component
-
-	// EvictionDelay is how long pods stay on a node that is lost or not ready before they are
-	// deleted, unless they tolerate it for longer. Their substitutes start earlier.
-	EvictionDelay time.Duration
-	// StallGrace is how long a node whose daemon is silent stays ready.
-	StallGrace time.Duration
-	// ReturnGrace is how long a pod whose node is back may take to become ready before its
-	// substitute takes its place.
-	ReturnGrace time.Duration
-	// ReturnSettle is how long a member must be back before ready substitutes end.
-	ReturnSettle time.Duration
-	// StartupGrace is how long the leader waits for a member that it has not seen since it started.
-	// It is also how long a member that is back may take to become healthy.
-	StartupGrace time.Duration
-
-	// RebalanceAfter is how long a node must be back and steady before the pods that replaced its
-	// own may move again. Zero leaves them where they are.
-	RebalanceAfter time.Duration
-
-	// MaxPause is how long this process may be paused (stopped or starved of CPU) before the term
+	// MaxPause is how long this process may be paused (stopped or starved of CPU) before the tenure
 	// ends, because another node may have taken over.
 	MaxPause time.Duration
-	// Awake, if not nil, returns when this process resumed after its last pause longer than
-	// MaxPause, or zero if there was none. See [Pauses]. For WakeGrace after that time, no pods are
-	// moved from members that seem dead. They may run on the same paused host and resume a little
-	// later.
-	Awake     func() time.Time
-	WakeGrace time.Duration
-
-	// Report, if not nil, is called whenever the term's report about nodes changes. It must be
-	// fast.
-	Report func(Report)
-
 	// The user's arguments, "flag=value" or "flag", for upstream's own flags.
 	ControllerArgs, SchedulerArgs []string
 
@@ -106,20 +59,13 @@ type Config struct {
 // DefaultConfig returns the settings that do not depend on the node.
 func DefaultConfig() Config {
 	return Config{
-		Log:           slog.New(slog.DiscardHandler),
-		API:           netip.MustParseAddrPort("127.0.0.1:6443"),
-		ClusterCIDRs:  []netip.Prefix{netip.MustParsePrefix("10.42.0.0/16")},
-		ServiceCIDRs:  []netip.Prefix{netip.MustParsePrefix("10.43.0.0/16")},
-		NodePorts:     utilnet.PortRange{Base: 30000, Size: 2768},
-		NodeGrace:     30 * time.Second,
-		EvictionDelay: 5 * time.Minute,
-		StallGrace:    50 * time.Second,
-		ReturnSettle:  10 * time.Second,
-		ReturnGrace:   30 * time.Second,
-		StartupGrace:  time.Minute,
-		MaxPause:      5 * time.Second,
-		WakeGrace:     15 * time.Second,
-		StopWithin:    5 * time.Second,
+		Config:       nodes.DefaultConfig(),
+		API:          netip.MustParseAddrPort("127.0.0.1:6443"),
+		ClusterCIDRs: []netip.Prefix{netip.MustParsePrefix("10.42.0.0/16")},
+		ServiceCIDRs: []netip.Prefix{netip.MustParsePrefix("10.43.0.0/16")},
+		NodePorts:    utilnet.PortRange{Base: 30000, Size: 2768},
+		MaxPause:     5 * time.Second,
+		StopWithin:   5 * time.Second,
 	}
 }
 
@@ -130,8 +76,8 @@ func (c *Config) Validate() error {
 	if c.Log == nil {
 		add("no logger")
 	}
-	if c.Term == 0 || c.Term > maxTerm {
-		add("term %d: must be between 1 and %d", c.Term, uint64(maxTerm))
+	if c.Tenure == 0 || c.Tenure > maxTenure {
+		add("tenure %d: must be between 1 and %d", c.Tenure, uint64(maxTenure))
 	}
 	if !c.API.IsValid() {
 		add("address of the API server: missing")

@@ -11,12 +11,13 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/tools/cache"
-	componentconfig "k8s.io/component-base/config"
 	"k8s.io/component-base/configz"
 	genericapp "k8s.io/controller-manager/app"
 	kcmapp "k8s.io/kubernetes/cmd/kube-controller-manager/app"
 	kcmoptions "k8s.io/kubernetes/cmd/kube-controller-manager/app/options"
 	"k8s.io/kubernetes/cmd/kube-controller-manager/names"
+
+	"github.com/mootkube/moot/sched/nodes"
 )
 
 const (
@@ -24,8 +25,6 @@ const (
 	nodeCheckPeriod = time.Second
 	// controllersName is the name upstream registers informers under.
 	controllersName = "kube-controller-manager"
-	// never is longer than any term.
-	never = 10 * 365 * 24 * time.Hour
 )
 
 // commas formats networks for upstream's flags.
@@ -81,25 +80,15 @@ func (c *Config) controllerFlags(kubeconfig string) component {
 	}
 }
 
-// takenOver holds the user's settings for the jobs that the leader takes over from upstream's
-// controllers.
-type takenOver struct {
-	kubeletGrace time.Duration // how long a node may be without a kubelet
-	evicts       bool          // pods are evicted from nodes with NoExecute taints
-	// The number of workers for ReplicaSets and for ReplicationControllers; 0 if disabled.
-	replicaSets, replicationControllers int
-	connection                          componentconfig.ClientConnectionConfiguration
-}
-
 // controllerOptions returns upstream's options with the user's arguments applied.
-func (c *Config) controllerOptions(kubeconfig string) (*kcmoptions.KubeControllerManagerOptions, takenOver, error) {
+func (c *Config) controllerOptions(kubeconfig string) (*kcmoptions.KubeControllerManagerOptions, nodes.TakenOver, error) {
 	options, err := kcmoptions.NewKubeControllerManagerOptions()
 	if err != nil {
-		return nil, takenOver{}, fmt.Errorf("create controller options: %w", err)
+		return nil, nodes.TakenOver{}, fmt.Errorf("create controller options: %w", err)
 	}
 	known, off, aliases := kcmapp.KnownControllers(), kcmapp.ControllersDisabledByDefault(), kcmapp.ControllerAliases()
 	if err := c.controllerFlags(kubeconfig).parse(options.Flags(known, off, aliases), c.ControllerArgs); err != nil {
-		return nil, takenOver{}, err
+		return nil, nodes.TakenOver{}, err
 	}
 	return options, c.takeOver(options), nil
 }
@@ -107,14 +96,14 @@ func (c *Config) controllerOptions(kubeconfig string) (*kcmoptions.KubeControlle
 // takeOver disables the parts of upstream's controllers that the leader replaces with membership
 // information. Upstream considers a node unreachable when its Lease renewals stop getting newer.
 // After the clock is set back, that would hit all nodes until the clock has caught up. The
-// controllers that delete and count pods run separately: see [term.runFiltered].
-func (c *Config) takeOver(options *kcmoptions.KubeControllerManagerOptions) takenOver {
+// controllers that delete and count pods run separately: see [nodes.RunFiltered].
+func (c *Config) takeOver(options *kcmoptions.KubeControllerManagerOptions) nodes.TakenOver {
 	if c.Nodes == nil {
-		return takenOver{}
+		return nodes.TakenOver{}
 	}
 	grace := &options.NodeLifecycleController.NodeMonitorGracePeriod.Duration
-	taken := takenOver{kubeletGrace: *grace, connection: options.Generic.ClientConnection}
-	*grace = never
+	taken := nodes.TakenOver{KubeletGrace: *grace, Connection: options.Generic.ClientConnection}
+	*grace = nodes.Never
 	// take disables a controller, and reports whether the user wants it.
 	take := func(name string) bool {
 		wanted := slices.Clone(options.Generic.Controllers)
@@ -125,19 +114,19 @@ func (c *Config) takeOver(options *kcmoptions.KubeControllerManagerOptions) take
 		options.Generic.Controllers = append([]string{"-" + name}, options.Generic.Controllers...)
 		return genericapp.IsControllerEnabled(name, sets.NewString(kcmapp.ControllersDisabledByDefault()...), wanted)
 	}
-	taken.evicts = take(names.TaintEvictionController)
+	taken.Evicts = take(names.TaintEvictionController)
 	if take(names.ReplicaSetController) {
-		taken.replicaSets = int(options.ReplicaSetController.ConcurrentRSSyncs)
+		taken.ReplicaSets = int(options.ReplicaSetController.ConcurrentRSSyncs)
 	}
 	if take(names.ReplicationControllerController) {
-		taken.replicationControllers = int(options.ReplicationController.ConcurrentRCSyncs)
+		taken.ReplicationControllers = int(options.ReplicationController.ConcurrentRCSyncs)
 	}
 	return taken
 }
 
 // runControllers blocks until ctx ends or the controllers fail.
-func (t *term) runControllers(ctx context.Context) error {
-	kubeconfig, err := t.termKubeconfig(t.cfg.Controllers, "controllers")
+func (t *tenure) runControllers(ctx context.Context) error {
+	kubeconfig, err := t.tenureKubeconfig(t.cfg.Controllers, "controllers")
 	if err != nil {
 		return err
 	}
@@ -153,8 +142,8 @@ func (t *term) runControllers(ctx context.Context) error {
 	return kcmapp.Run(ctx, config.Complete())
 }
 
-// forgetControllers undoes upstream's process-wide registrations, which would keep the next term
-// from starting. Upstream releases the informers' name itself, unless the term ended while the
+// forgetControllers undoes upstream's process-wide registrations, which would keep the next tenure
+// from starting. Upstream releases the informers' name itself, unless the tenure ended while the
 // controllers were being built.
 func forgetControllers() {
 	configz.Delete(kcmapp.ConfigzName)

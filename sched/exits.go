@@ -9,15 +9,15 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// errExit is the error of a term whose code asked to end the process.
+// errExit is the error of a tenure whose code asked to end the process.
 var errExit = errors.New("upstream code asked to end the process")
 
 // Exits catches upstream's attempts to exit the process. A standalone controller manager may exit,
-// for example when discovery fails. In the daemon, only the term ends. Calls from outside the
+// for example when discovery fails. In the daemon, only the tenure ends. Calls from outside the
 // controllers and the scheduler still exit the process.
 type Exits struct {
 	next func(code int)
-	end  atomic.Pointer[func(error)] // ends the current term
+	end  atomic.Pointer[func(error)] // ends the current tenure
 }
 
 // CatchExits redirects klog's exit for the rest of the process's life; call it

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 )
 
@@ -12,9 +13,9 @@ import (
 // does not contain the proxy's address.
 const serverName = "localhost"
 
-// termKubeconfig writes a copy of the kubeconfig at source that points at the term's proxy, and
+// tenureKubeconfig writes a copy of the kubeconfig at source that points at the tenure's proxy, and
 // returns its path.
-func (t *term) termKubeconfig(source, name string) (string, error) {
+func (t *tenure) tenureKubeconfig(source, name string) (string, error) {
 	config, err := clientcmd.LoadFromFile(source)
 	if err != nil {
 		return "", fmt.Errorf("load kubeconfig %s: %w", source, err)
@@ -30,11 +31,24 @@ func (t *term) termKubeconfig(source, name string) (string, error) {
 	return t.write(name+".kubeconfig", data)
 }
 
-// write puts data into a file of the term.
-func (t *term) write(name string, data []byte) (string, error) {
+// restConfig is tenureKubeconfig for Moot's own clients.
+func (t *tenure) restConfig(source, name string) (*rest.Config, error) {
+	path, err := t.tenureKubeconfig(source, name)
+	if err != nil {
+		return nil, err
+	}
+	config, err := clientcmd.BuildConfigFromFlags("", path)
+	if err != nil {
+		return nil, fmt.Errorf("load kubeconfig %s: %w", path, err)
+	}
+	return config, nil
+}
+
+// write puts data into a file of the tenure.
+func (t *tenure) write(name string, data []byte) (string, error) {
 	path := filepath.Join(t.dir, name)
 	if err := os.WriteFile(path, data, 0o600); err != nil {
-		return "", fmt.Errorf("write file of the term: %w", err)
+		return "", fmt.Errorf("write file of the tenure: %w", err)
 	}
 	return path, nil
 }

@@ -1,6 +1,10 @@
 package sched
 
-import rbacv1 "k8s.io/api/rbac/v1"
+import (
+	rbacv1 "k8s.io/api/rbac/v1"
+
+	"github.com/mootkube/moot/sched/scaler"
+)
 
 // LeaderRules returns the permissions of Moot's own controllers, which all use the identity in
 // Config.Leader. The API server puts them into the ClusterRole moot:leader. When a controller
@@ -32,8 +36,8 @@ func LeaderRules() []rbacv1.PolicyRule {
 		rule("", []string{"delete"}, "persistentvolumeclaims"), // claims that may start empty
 		rule("coordination.k8s.io", []string{"get", "create", "patch", "delete"}, "leases"),
 		// Node autoscaling. Rebalancing evicts pods too.
-		named([]string{"get", "list", "watch"}, "secrets", ProviderSecret),
-		named([]string{"create", "patch", "delete"}, "configmaps", ScalingConfigMap),
+		named([]string{"get", "list", "watch"}, "secrets", scaler.ProviderSecret),
+		named([]string{"create", "patch", "delete"}, "configmaps", scaler.StatusConfigMap),
 		rule("", []string{"create"}, "pods/eviction"),
 		rule("apps", []string{"list", "watch"}, "daemonsets"),
 	}

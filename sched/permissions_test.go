@@ -17,6 +17,8 @@ import (
 	"k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/component-helpers/auth/rbac/validation"
 	"k8s.io/kubernetes/plugin/pkg/auth/authorizer/rbac/bootstrappolicy"
+
+	"github.com/mootkube/moot/sched/scaler"
 )
 
 // TestLeaderPermissions finds the calls of typed clients and informers in the source, and checks
@@ -57,7 +59,7 @@ func TestFindAPICalls(t *testing.T) {
 		`c.CoreV1().Nodes().UpdateStatus(ctx, n, o)`:                  "update /nodes/status",
 		`c.PolicyV1().Evictions(ns).Evict(ctx, e)`:                    "create /pods/eviction",
 		`x, l := 1, c.CoordinationV1().Leases(ns); l.Get(ctx, x, o)`:  "get coordination.k8s.io/leases",
-		`c.CoreV1().Secrets(ns).Get(ctx, ProviderSecret, o)`:          "get /secrets " + ProviderSecret,
+		`c.CoreV1().Secrets(ns).Get(ctx, scaler.ProviderSecret, o)`:   "get /secrets " + scaler.ProviderSecret,
 		`f.Storage().V1().StorageClasses().Lister()`:                  "list,watch storage.k8s.io/storageclasses",
 		`discoveryinformers.NewFilteredEndpointSliceInformer(c, nil)`: "list,watch discovery.k8s.io/endpointslices",
 		`lister.Get(name)`: "",
@@ -85,7 +87,7 @@ var (
 
 	// objectNames are the constants that name objects in LeaderRules. A function that mentions
 	// one is assumed to access only that object.
-	objectNames = map[string]string{"ProviderSecret": ProviderSecret, "ScalingConfigMap": ScalingConfigMap}
+	objectNames = map[string]string{"ProviderSecret": scaler.ProviderSecret, "StatusConfigMap": scaler.StatusConfigMap}
 )
 
 // findAPICalls parses source, or the file at path if source is nil.

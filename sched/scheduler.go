@@ -14,6 +14,8 @@ import (
 	"k8s.io/kubernetes/pkg/scheduler/apis/config/scheme"
 	"k8s.io/kubernetes/pkg/scheduler/apis/config/validation"
 	"sigs.k8s.io/yaml"
+
+	"github.com/mootkube/moot/sched/nodes"
 )
 
 // schedulerConfigz is the name upstream registers its settings under.
@@ -33,8 +35,8 @@ func schedulerFlags(kubeconfig string) component {
 }
 
 // runScheduler blocks until ctx ends or the scheduler fails.
-func (t *term) runScheduler(ctx context.Context) error {
-	kubeconfig, err := t.termKubeconfig(t.cfg.Scheduler, "scheduler")
+func (t *tenure) runScheduler(ctx context.Context) error {
+	kubeconfig, err := t.tenureKubeconfig(t.cfg.Scheduler, "scheduler")
 	if err != nil {
 		return err
 	}
@@ -51,11 +53,11 @@ func (t *term) runScheduler(ctx context.Context) error {
 		return fmt.Errorf("configure scheduler: %w", err)
 	}
 	defer configz.Delete(schedulerConfigz)
-	addPlacementRules(scheduler, config.InformerFactory)
+	nodes.AddPlacementRules(scheduler, config.InformerFactory)
 	return schedapp.Run(ctx, config, scheduler)
 }
 
-// readSchedulerConfig returns the user's configuration file, changed to connect through the term's
+// readSchedulerConfig returns the user's configuration file, changed to connect through the tenure's
 // proxy. If there is a file, upstream takes the connection settings from it.
 func readSchedulerConfig(path, kubeconfig string) ([]byte, error) {
 	data, err := os.ReadFile(path)
@@ -104,7 +106,7 @@ func checkSchedulerConfig(path string) error {
 }
 
 // ownSchedulerConfig replaces the file in a "config" argument with the adjusted copy.
-func (t *term) ownSchedulerConfig(args []string, kubeconfig string) ([]string, error) {
+func (t *tenure) ownSchedulerConfig(args []string, kubeconfig string) ([]string, error) {
 	args = slices.Clone(args)
 	for i, arg := range args {
 		name, path, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrPaused ends a term whose process was paused for longer than Config.MaxPause.
+// ErrPaused ends a tenure whose process was paused for longer than Config.MaxPause.
 var ErrPaused = errors.New("this process was paused for too long to remain the leader")
 
 // ticksPerPause is how often the clock is read within the longest allowed pause.
@@ -74,7 +74,7 @@ func (p *watchdog) healthy() bool {
 	return !p.stopped.Load()
 }
 
-// Pauses remembers, across terms, when this process was last paused for longer than a limit. Create
+// Pauses remembers, across tenures, when this process was last paused for longer than a limit. Create
 // it with [WatchPauses].
 type Pauses struct {
 	limit time.Duration

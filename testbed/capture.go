@@ -24,7 +24,7 @@ func (c *Cluster) Capture(see func(Packet)) (stop func() error, err error) {
 		// ETH_P_ALL in network byte order. A socket for one protocol does not see bridged frames.
 		const everything = unix.ETH_P_ALL<<8 | unix.ETH_P_ALL>>8
 		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, everything)
-		return os.NewFile(uintptr(fd), "packets"), err //nolint:gosec // not negative without an error
+		return os.NewFile(uintptr(fd), "packets"), err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("capture packets: %w", err)

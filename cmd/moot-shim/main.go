@@ -15,11 +15,11 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/mootkube/moot/cmd/moot-shim/helper"
+	"github.com/mootkube/moot/node/shim"
 )
 
 func main() {
-	if !helper.Run() {
+	if !shim.Run() {
 		fmt.Fprintln(os.Stderr, "moot-shim: containerd runs this by the name containerd-shim-runc-v2, or with CNI_COMMAND set")
 		os.Exit(2)
 	}

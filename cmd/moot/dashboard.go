@@ -23,8 +23,8 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
-	"github.com/mootkube/moot/cmd/dashboard"
-	"github.com/mootkube/moot/cmd/dashboard/cluster"
+	"github.com/mootkube/moot/node/dashboard"
+	"github.com/mootkube/moot/node/dashboard/cluster"
 	"github.com/mootkube/moot/node/failover"
 )
 

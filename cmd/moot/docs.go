@@ -29,7 +29,7 @@ existing directory. SOURCE_DATE_EPOCH sets the date in the manual pages.`,
 			if err := doc.GenManTree(cmd.Root(), &header, args[0]); err != nil {
 				return fmt.Errorf("write manual pages: %w", err)
 			}
-			return os.WriteFile(filepath.Join(args[0], "config.yaml"), []byte(exampleConfig()), 0o644) //nolint:gosec // it has no secrets
+			return os.WriteFile(filepath.Join(args[0], "config.yaml"), []byte(exampleConfig()), 0o644)
 		},
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"runtime/metrics"
 	"time"
 
+	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/preflight"
 )
 
@@ -114,7 +115,7 @@ func paceGC(ctx context.Context) {
 	lastCycles, lastAllocated, _ := read()
 	tick := time.NewTicker(gcSampleEvery)
 	defer tick.Stop()
-	collections := make(chan struct{}, 1)
+	collections := wake.New()
 	notifyOfGC(ctx, collections)
 	for {
 		ticked := false
@@ -146,12 +147,9 @@ func paceGC(ctx context.Context) {
 }
 
 // notifyOfGC signals after each collection until ctx ends, without blocking.
-func notifyOfGC(ctx context.Context, signal chan<- struct{}) {
+func notifyOfGC(ctx context.Context, signal wake.Signal) {
 	runtime.AddCleanup(new(*int), func(struct{}) { // tiny objects without pointers may never be freed
-		select {
-		case signal <- struct{}{}:
-		default:
-		}
+		signal.Fire()
 		if ctx.Err() == nil {
 			notifyOfGC(ctx, signal)
 		}

@@ -19,13 +19,13 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/mootkube/moot/cmd/moot-shim/helper"
 	"github.com/mootkube/moot/node/kubeversion"
+	"github.com/mootkube/moot/node/shim"
 	"github.com/mootkube/moot/node/version"
 )
 
 func main() {
-	if helper.Run() {
+	if shim.Run() {
 		return
 	}
 	kubeversion.AddBuild("moot-" + version.Moot)

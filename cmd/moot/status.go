@@ -110,8 +110,8 @@ func printCluster(s control.Status) {
 	leader := "unknown"
 	if s.Leader != "" {
 		leader = s.Leader
-		if !s.TermSince.IsZero() {
-			leader += fmt.Sprintf(", for %s", time.Since(s.TermSince).Round(time.Second))
+		if !s.LeaderSince.IsZero() {
+			leader += fmt.Sprintf(", for %s", time.Since(s.LeaderSince).Round(time.Second))
 		}
 	}
 	fmt.Printf("leader   %s\n", leader)

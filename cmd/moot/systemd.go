@@ -71,7 +71,7 @@ func property(ctx context.Context, unit, name string) string {
 
 // systemctl runs systemctl and returns its output. On failure the error includes the output.
 func systemctl(ctx context.Context, args ...string) (string, error) {
-	out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput() //nolint:gosec // fixed arguments but for the names of services
+	out, err := exec.CommandContext(ctx, "systemctl", args...).CombinedOutput()
 	text := strings.TrimSpace(string(out))
 	if err != nil {
 		return "", fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, text)

@@ -44,7 +44,7 @@ type pull struct{ Want []int }
 func (m *pull) append(w *wire.Writer) {
 	w.Uint(uint64(len(m.Want)))
 	for _, i := range m.Want {
-		w.Uint(uint64(i)) //nolint:gosec // not negative
+		w.Uint(uint64(i))
 	}
 }
 
@@ -52,7 +52,7 @@ func decodePull(b []byte) (pull, error) {
 	r := wire.Reader{B: b}
 	var m pull
 	for range r.Count() {
-		m.Want = append(m.Want, int(min(r.Uint(), math.MaxInt32))) //nolint:gosec // bounded
+		m.Want = append(m.Want, int(min(r.Uint(), math.MaxInt32)))
 	}
 	return m, r.End()
 }

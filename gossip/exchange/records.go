@@ -60,7 +60,7 @@ func (m *records) append(b []byte) []byte {
 	w.Int(m.Revision)
 	w.Vector(m.Vector)
 	w.Uint(uint64(len(m.Records)))
-	w.Uint(uint64(size)) //nolint:gosec // not negative
+	w.Uint(uint64(size))
 	w.Bytes(sent)
 	for _, r := range m.Records {
 		if r != nil {
@@ -70,7 +70,7 @@ func (m *records) append(b []byte) []byte {
 	if kind == msgAnnounce {
 		w.Uint(uint64(len(m.Large)))
 		for _, l := range m.Large {
-			w.Uint(uint64(l.Index)) //nolint:gosec // not negative
+			w.Uint(uint64(l.Index))
 			w.Uint(uint64(l.Dot.Origin))
 			w.Uint(l.Dot.Seq)
 		}
@@ -148,7 +148,7 @@ func (m *records) announced(d *wire.Reader) {
 		return
 	}
 	for range k {
-		l := large{Index: int(min(d.Uint(), maxRecords)), Dot: crdt.Dot{Origin: crdt.Origin(d.Uint()), Seq: d.Uint()}} //nolint:gosec // bounded
+		l := large{Index: int(min(d.Uint(), maxRecords)), Dot: crdt.Dot{Origin: crdt.Origin(d.Uint()), Seq: d.Uint()}}
 		if d.Err == nil && (l.Index >= len(m.Records) || m.Records[l.Index] != nil || l.Dot.IsZero()) {
 			d.Fail("invalid announcement")
 		}

@@ -59,8 +59,8 @@ func (c *call) append(b []byte) []byte {
 		g := &c.Txn.If[i]
 		w.Bytes(g.Key)
 		w.Bytes(g.End)
-		w.Uint(uint64(g.Target))   //nolint:gosec // small
-		w.Uint(uint64(g.Relation)) //nolint:gosec // small
+		w.Uint(uint64(g.Target))
+		w.Uint(uint64(g.Relation))
 		w.Int(g.Int)
 		w.Bytes(g.Value)
 	}
@@ -94,7 +94,7 @@ func (w *writer) ops(ops []store.Op) {
 }
 
 // kind reads the kind of a call or an operation.
-func (r *reader) kind() byte { return byte(min(r.Uint(), math.MaxUint8)) } //nolint:gosec // bounded
+func (r *reader) kind() byte { return byte(min(r.Uint(), math.MaxUint8)) }
 
 // optional reads bytes and returns nil if they are empty. The store uses nil for an absent key.
 func (r *reader) optional() []byte {

@@ -54,7 +54,7 @@ func (r *reader) term() term.ID {
 	if n > math.MaxUint16 {
 		r.Fail("invalid node number")
 	}
-	id.Leader = crdt.NodeNumber(n) //nolint:gosec // checked
+	id.Leader = crdt.NodeNumber(n)
 	return id
 }
 
@@ -106,7 +106,7 @@ func (w *writer) segment(s *store.Segment) {
 		// Reserve four bytes for the length, which comes first.
 		at := len(w.B)
 		w.B = crdt.AppendRecord(append(w.B, 0, 0, 0, 0), r)
-		binary.BigEndian.PutUint32(w.B[at:], uint32(len(w.B)-at-4)) //nolint:gosec // bounded by the store
+		binary.BigEndian.PutUint32(w.B[at:], uint32(len(w.B)-at-4))
 	}
 }
 

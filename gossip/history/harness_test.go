@@ -141,7 +141,7 @@ func (c *cluster) reaches(a, b *node) bool {
 func newCluster(t *testing.T, n int) *cluster {
 	c := &cluster{t: t, net: &network{down: map[[2]string]bool{}, healed: make(chan struct{})}}
 	for i := range n {
-		c.nodes = append(c.nodes, &node{t: t, c: c, name: fmt.Sprintf("n%d", i+1), number: crdt.NodeNumber(i + 1), fs: vfs.NewMem()}) //nolint:gosec // few nodes
+		c.nodes = append(c.nodes, &node{t: t, c: c, name: fmt.Sprintf("n%d", i+1), number: crdt.NodeNumber(i + 1), fs: vfs.NewMem()})
 	}
 	t.Cleanup(func() {
 		for _, n := range c.nodes {
@@ -194,7 +194,7 @@ func (n *node) start() {
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	listen, err := net.Listen("tcp", "127.0.0.1:0") //nolint:noctx // returns immediately
+	listen, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -49,7 +49,7 @@ func (s *status) append(b []byte) []byte {
 	w.Text(s.Name)
 	w.Uint(uint64(s.Number))
 	w.Uint(uint64(s.StartTime))
-	w.Uint(uint64(s.Role)) //nolint:gosec // small
+	w.Uint(uint64(s.Role))
 	w.Bool(s.Solo)
 	w.term(s.Term)
 	w.Text(s.Leader)
@@ -65,7 +65,7 @@ func (s *status) append(b []byte) []byte {
 func decodeStatus(b []byte) (*status, error) {
 	r := readFrom(b)
 	s := &status{
-		Name: r.Text(), Number: crdt.NodeNumber(min(r.Uint(), math.MaxUint16)), StartTime: crdt.Timestamp(r.Uint()), Role: term.Role(min(r.Uint(), uint64(term.Leader))), //nolint:gosec // bounded
+		Name: r.Text(), Number: crdt.NodeNumber(min(r.Uint(), math.MaxUint16)), StartTime: crdt.Timestamp(r.Uint()), Role: term.Role(min(r.Uint(), uint64(term.Leader))),
 		Solo: r.Bool(), Term: r.term(), Leader: r.Text(), Direct: r.Bool(), Promised: r.term(), Refused: r.Bool(),
 		At: r.position(), Shown: r.Int(), Fit: r.Bool(),
 	}

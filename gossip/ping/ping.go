@@ -121,7 +121,7 @@ func (k Key) SealRequest(r Request) ([]byte, error) {
 	}
 	b := encode(header{Nonce: r.Nonce, Stamp: r.After, Flag: r.Relay}, r.Payload)
 	for _, text := range []string{r.From, r.To, r.Machine} {
-		b = append(append(b, byte(len(text))), text...) //nolint:gosec // at most maxName
+		b = append(append(b, byte(len(text))), text...)
 	}
 	if len(r.Payload) > 0 { // as large as the largest reply
 		b = append(b, make([]byte, MaxPayload-len(r.Payload))...)
@@ -160,7 +160,7 @@ func (keys Keys) OpenReply(datagram []byte) (Reply, error) {
 }
 
 func encode(h header, payload []byte) []byte {
-	h.Payload = uint16(len(payload))                //nolint:gosec // a datagram is shorter
+	h.Payload = uint16(len(payload))
 	b, _ := binary.Append(nil, binary.BigEndian, h) // the header has a fixed size
 	return append(b, payload...)
 }

@@ -39,7 +39,7 @@ type Fence interface {
 
 // State is what a member keeps on disk.
 type State struct {
-	Promised Term   `json:"promised"`
+	Promised Ballot `json:"promised"`
 	Record   Record `json:"record"`
 }
 

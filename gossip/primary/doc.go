@@ -5,9 +5,9 @@
 //
 // The primary component is the set of members that may run these pods. Each member keeps a [Record]
 // on disk and one stream to the leader of the shared history, directly or through another member.
-// Whenever the connected members change, the leader starts a term:
+// Whenever the connected members change, the leader starts a ballot:
 //
-//  1. Promise. All members store that they follow no earlier term, and report their records.
+//  1. Promise. All members store that they follow no earlier ballot, and report their records.
 //  2. Vote. They must be a majority of every component in the newest record: [Record.Vote].
 //     In a tie, the witness stores the proposal first.
 //  3. Revoke. A member that the record counts as fenced kills its pods, frozen or not. Other
@@ -15,7 +15,7 @@
 //  4. Accept. All members store the proposal. The component has then formed.
 //  5. Renew, twice a second. With the first renewal, a member stores that it has formed.
 //
-// If a member does not answer, the term ends and the next one starts without that member.
+// If a member does not answer, the ballot ends and the next one starts without that member.
 //
 // # Leases and locks
 //
@@ -36,7 +36,7 @@
 //
 // # Pins
 //
-// A member asks for a [Pin] on an identity that it holds, which starts a term. Once the component
+// A member asks for a [Pin] on an identity that it holds, which starts a ballot. Once the component
 // has formed, the pod needs no lease. The member reports the pin for as long as it relies on it, and
 // the record keeps it while the member is away.
 //

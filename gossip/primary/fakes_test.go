@@ -129,10 +129,10 @@ func (w *memoryWitness) Read(context.Context) (string, Record, error) {
 	return w.id, w.record, w.err
 }
 
-func (w *memoryWitness) Replace(_ context.Context, id string, seen Term, next Record) error {
+func (w *memoryWitness) Replace(_ context.Context, id string, seen Ballot, next Record) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.err != nil || id != w.id || seen != w.record.Term {
+	if w.err != nil || id != w.id || seen != w.record.Ballot {
 		return errors.New("witness refuses")
 	}
 	w.record = next

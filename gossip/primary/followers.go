@@ -59,7 +59,7 @@ func (l *leader) drop(f *follower) {
 	l.wake.Fire()
 }
 
-// roster is the input of a term, apart from the members' answers.
+// roster is the input of a ballot, apart from the members' answers.
 type roster struct {
 	followers  []*follower // sorted by name; empty unless this node is among them
 	registered []Member

@@ -22,14 +22,14 @@ const (
 	leaseRounds = 3
 )
 
-// leader runs terms for the members that are connected to this node.
+// leader runs ballots for the members that are connected to this node.
 type leader struct {
 	agent   *Agent
 	wake    wake.Signal
 	hurried atomic.Bool
 
 	// Only run uses these fields.
-	attempted Term                   // the last term that this leader proposed
+	attempted Ballot                 // the last ballot that this leader proposed
 	lost      map[string]*lostMember // absent and stalled members, by ID
 
 	mu        sync.Mutex
@@ -52,7 +52,7 @@ func (l *leader) run(ctx context.Context) {
 	}
 }
 
-// lead runs one term. It returns nil when the next one is due.
+// lead runs one ballot. It returns nil when the next one is due.
 func (l *leader) lead(ctx context.Context, r roster) error {
 	// Vote once without promises, so that a side that is not primary does not keep writing to disk.
 	answers, err := l.askAll(ctx, r.followers, msgQuery, request{})
@@ -64,23 +64,23 @@ func (l *leader) lead(ctx context.Context, r roster) error {
 		_, _ = l.askAll(ctx, r.followers, msgQuery, request{Why: explain(err, r, answers)}) // the next vote tells them again
 		return err
 	}
-	term := Term{Number: vote.record.Term.Number + 1, Leader: l.agent.cfg.Self.ID}
+	ballot := Ballot{Number: vote.record.Ballot.Number + 1, Leader: l.agent.cfg.Self.ID}
 	for i := range answers {
-		term.Number = max(term.Number, answers[i].Promised.Number+1)
+		ballot.Number = max(ballot.Number, answers[i].Promised.Number+1)
 	}
-	promises, err := l.askAll(ctx, r.followers, msgPromise, request{Term: term})
+	promises, err := l.askAll(ctx, r.followers, msgPromise, request{Ballot: ballot})
 	if err != nil {
 		return err
 	}
-	record, err := l.propose(ctx, r, term, promises)
+	record, err := l.propose(ctx, r, ballot, promises)
 	if err != nil {
 		return err
 	}
-	accepted, err := l.askAll(ctx, r.followers, msgAccept, request{Term: term, Record: record, Warning: l.compareSettings(r)})
+	accepted, err := l.askAll(ctx, r.followers, msgAccept, request{Ballot: ballot, Record: record, Warning: l.compareSettings(r)})
 	if err != nil {
 		return err
 	}
-	l.agent.cfg.Log.Info("primary component formed", "members", names(record.Newest().Members), "absent", names(record.Absent), "term", term.Number)
+	l.agent.cfg.Log.Info("primary component formed", "members", names(record.Newest().Members), "absent", names(record.Absent), "term", ballot.Number)
 	return l.renew(ctx, r, record, promises, accepted)
 }
 
@@ -93,7 +93,7 @@ func explain(err error, r roster, answers []answer) string {
 type wonVote struct {
 	record  Record // the newest
 	witness string // ID of the witness that has to agree; empty: none
-	seen    Term   // of the witness's record
+	seen    Ballot // of the witness's record
 }
 
 func (l *leader) vote(ctx context.Context, r roster, answers []answer) (v wonVote, err error) {
@@ -116,7 +116,7 @@ func (l *leader) vote(ctx context.Context, r roster, answers []answer) (v wonVot
 	if err != nil {
 		return v, fmt.Errorf("%s: %w", tie, err)
 	}
-	if v.seen = stored.Term; stored.Newer(v.record) {
+	if v.seen = stored.Ballot; stored.Newer(v.record) {
 		v.record = stored
 	}
 	needed, err := v.record.Vote(present, r.registered)
@@ -131,15 +131,15 @@ func (l *leader) vote(ctx context.Context, r roster, answers []answer) (v wonVot
 
 // propose repeats the vote, revokes fenced members and asks the witness if necessary. It returns
 // the record for the members to store.
-func (l *leader) propose(ctx context.Context, r roster, term Term, promises []answer) (Record, error) {
+func (l *leader) propose(ctx context.Context, r roster, ballot Ballot, promises []answer) (Record, error) {
 	cfg := &l.agent.cfg
 	vote, err := l.vote(ctx, r, promises)
 	if err != nil {
 		return Record{}, err
 	}
 	base, reports := vote.record, reportsOf(promises)
-	if base.Term.Compare(term) >= 0 {
-		return Record{}, errOldTerm
+	if base.Ballot.Compare(ballot) >= 0 {
+		return Record{}, errOldBallot
 	}
 	// Their frozen pods must not be thawed. And a virtual machine that was paused together with its
 	// clock still considers its lease valid.
@@ -152,11 +152,11 @@ func (l *leader) propose(ctx context.Context, r roster, term Term, promises []an
 			reports[i].Pins = nil
 		}
 	}
-	if _, err := l.askAll(ctx, fenced, msgRevoke, request{Term: term}); err != nil {
+	if _, err := l.askAll(ctx, fenced, msgRevoke, request{Ballot: ballot}); err != nil {
 		return Record{}, err
 	}
 	component := cfg.TieBreaker.component(base.Staying(reports), cfg.Self.ID, cmp.Or(r.witness, base.Newest().Witness))
-	record := base.Attempt(term, component, reports, r.registered, l.trackLeases(base, term, promises, r.registered))
+	record := base.Attempt(ballot, component, reports, r.registered, l.trackLeases(base, ballot, promises, r.registered))
 	if vote.witness != "" {
 		ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 		defer cancel()
@@ -176,7 +176,7 @@ func (l *leader) renew(ctx context.Context, r roster, record Record, promises, l
 			offers = append(offers, m.beginRound())
 		}
 		answers, err := l.ask(ctx, r.followers, msgRenew, func(i int) request {
-			return request{Term: record.Term, Lease: confirmed[i].Clock, Granted: grants[confirmed[i].ID]}
+			return request{Ballot: record.Ballot, Lease: confirmed[i].Clock, Granted: grants[confirmed[i].ID]}
 		})
 		if err != nil {
 			return err

@@ -62,12 +62,12 @@ type leaseOffer struct {
 }
 
 // trackLeases returns a function that begins or continues to track a lost member.
-func (l *leader) trackLeases(base Record, term Term, promises []answer, registered []Member) func(Member) Fate {
+func (l *leader) trackLeases(base Record, ballot Ballot, promises []answer, registered []Member) func(Member) Fate {
 	now, known := l.agent.cfg.Clock(), l.lost
-	if base.Term != l.attempted {
+	if base.Ballot != l.attempted {
 		known = nil // another leader may have renewed them
 	}
-	l.attempted, l.lost = term, map[string]*lostMember{}
+	l.attempted, l.lost = ballot, map[string]*lostMember{}
 	idle := slices.MinFunc(promises, func(a, b answer) int { return cmp.Compare(a.Idle, b.Idle) }).Idle
 	return func(m Member) Fate {
 		lost := known[m.ID]

@@ -53,7 +53,7 @@ func TestLeaderWithoutItsComponentRenewsNoFence(t *testing.T) {
 func TestStalledMemberBlocksOnlyWhatItHolds(t *testing.T) {
 	for held, want := range map[string]int{testIdentity: 0, "other": 1} {
 		reports := parseReports("a:wants b")
-		r := recordOf("abc", "", "").Attempt(Term{}, Component{Members: members("ab")}, reports, members("abc"),
+		r := recordOf("abc", "", "").Attempt(Ballot{}, Component{Members: members("ab")}, reports, members("abc"),
 			func(Member) Fate { return Fate{Holds: []uint32{Digest(held)}} })
 		if got := r.Grants(reports); len(got) != want || r.Fenced("c") {
 			t.Errorf("c holds %s: granted %v with %+v", held, got, r)

@@ -12,13 +12,13 @@ import (
 )
 
 // A member reconnects after reconnectAfter. If its own disk or fence failed, it waits for
-// failureBackoff, because each attempt forces a new term on the others.
+// failureBackoff, because each attempt forces a new ballot on the others.
 const (
 	reconnectAfter = 200 * time.Millisecond
 	failureBackoff = 3 * time.Second
 )
 
-var errOldTerm = errors.New("request of a term that has ended")
+var errOldBallot = errors.New("request of a ballot that has ended")
 
 // follow keeps a stream to the leader until ctx ends.
 func (a *Agent) follow(ctx context.Context) {
@@ -81,7 +81,7 @@ func (a *Agent) followVia(ctx context.Context, upstream string) error {
 			return nil
 		}
 		reply, err := a.handle(kind, r)
-		if err != nil && !errors.Is(err, errOldTerm) {
+		if err != nil && !errors.Is(err, errOldBallot) {
 			return err
 		}
 		if err != nil || s.send(msgAnswer, reply) != nil {
@@ -137,20 +137,20 @@ func (a *Agent) handle(kind wire.Kind, r request) (answer, error) {
 	var err error
 	switch {
 	case !enforced:
-		err = errOldTerm
+		err = errOldBallot
 	case kind == msgQuery:
 		if r.Why != "" {
 			a.setWhy(r.Why)
 		}
-	case kind == msgPromise && r.Term.Compare(state.Promised) > 0:
-		err = a.save(State{Promised: r.Term, Record: state.Record})
-	case kind == msgPromise || r.Term != state.Promised:
-		err = errOldTerm
+	case kind == msgPromise && r.Ballot.Compare(state.Promised) > 0:
+		err = a.save(State{Promised: r.Ballot, Record: state.Record})
+	case kind == msgPromise || r.Ballot != state.Promised:
+		err = errOldBallot
 	case kind == msgRevoke:
 		err = a.cfg.Fence.Revoke()
-	case kind == msgAccept && r.Record.Term == r.Term:
-		err = a.save(State{Promised: r.Term, Record: r.Record})
-	case kind == msgRenew && state.Record.Term == r.Term:
+	case kind == msgAccept && r.Record.Ballot == r.Ballot:
+		err = a.save(State{Promised: r.Ballot, Record: r.Record})
+	case kind == msgRenew && state.Record.Ballot == r.Ballot:
 		err = a.renew(state, r)
 	default:
 		err = fmt.Errorf("%w: request %d", wire.ErrMalformed, kind)

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// Term numbers an attempt to form a component.
-type Term struct {
+// Ballot numbers an attempt to form a component.
+type Ballot struct {
 	Number uint64 `json:"number"`
 	Leader string `json:"leader"` // the leader's ID
 }
 
-// Compare orders terms by number, then by leader.
-func (t Term) Compare(other Term) int {
+// Compare orders ballots by number, then by leader.
+func (t Ballot) Compare(other Ballot) int {
 	return cmp.Or(cmp.Compare(t.Number, other.Number), cmp.Compare(t.Leader, other.Leader))
 }
 
@@ -49,8 +49,8 @@ type Parked struct {
 
 // Record is what members and the witness keep on disk. A record is never changed in place.
 type Record struct {
-	Term   Term `json:"term"`
-	Formed bool `json:"formed,omitempty"`
+	Ballot Ballot `json:"term"`
+	Formed bool   `json:"formed,omitempty"`
 	// Components are the last one known to have formed and all later attempts, the newest last.
 	Components []Component `json:"components,omitempty"`
 	// Absent members are outside the newest component and may still have a lease.
@@ -61,10 +61,10 @@ type Record struct {
 
 // Newer reports whether r replaces other.
 func (r Record) Newer(other Record) bool {
-	return r.Term.Compare(other.Term) > 0 || r.Term == other.Term && r.Formed && !other.Formed
+	return r.Ballot.Compare(other.Ballot) > 0 || r.Ballot == other.Ballot && r.Formed && !other.Formed
 }
 
-// Newest returns the component of the record's own term.
+// Newest returns the component of the record's own ballot.
 func (r Record) Newest() Component {
 	if len(r.Components) == 0 {
 		return Component{}

@@ -87,10 +87,10 @@ func (r Record) Staying(reports []Report) []Member {
 
 // Attempt returns the record that proposes a component. It calls fateOf for each lost member that may
 // still have a lease.
-func (r Record) Attempt(term Term, c Component, reports []Report, registered []Member, fateOf func(Member) Fate) Record {
+func (r Record) Attempt(ballot Ballot, c Component, reports []Report, registered []Member, fateOf func(Member) Fate) Record {
 	present := membersOf(reports)
 	next := Record{
-		Term:       term,
+		Ballot:     ballot,
 		Components: append(slices.DeleteFunc(slices.Clone(r.Components), c.equal), c),
 		Parked: slices.DeleteFunc(slices.Clone(r.Parked), func(p Parked) bool {
 			return includes(present, p.ID) || !includes(registered, p.ID) || len(p.Stalled) > 0

@@ -91,7 +91,7 @@ func TestAttempt(t *testing.T) {
 		{"removed", "a", "bx", recordOf("a", "", "bx"), recordOf("a", "", "b")},
 	} {
 		before, reports := fmt.Sprint(test.base), parseReports(test.reports)
-		got := test.base.Attempt(Term{}, Component{Members: test.base.Staying(reports)}, reports, members("abcd"),
+		got := test.base.Attempt(Ballot{}, Component{Members: test.base.Staying(reports)}, reports, members("abcd"),
 			func(m Member) Fate { return Fate{Stopped: strings.Contains(test.expired, m.ID)} })
 		if fmt.Sprint(got) != fmt.Sprint(test.want) {
 			t.Errorf("%s: got %v, want %v", test.name, got, test.want)
@@ -128,8 +128,8 @@ func TestFenced(t *testing.T) {
 }
 
 func TestNewer(t *testing.T) {
-	attempt := Record{Term: Term{1, "a"}}
-	ordered := []Record{{}, attempt, attempt.Form(), {Term: Term{1, "b"}}, {Term: Term{2, "a"}}}
+	attempt := Record{Ballot: Ballot{1, "a"}}
+	ordered := []Record{{}, attempt, attempt.Form(), {Ballot: Ballot{1, "b"}}, {Ballot: Ballot{2, "a"}}}
 	for i, a := range ordered {
 		for j, b := range ordered {
 			if a.Newer(b) != (i > j) {

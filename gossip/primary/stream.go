@@ -41,7 +41,7 @@ type hello struct {
 }
 
 type request struct {
-	Term    Term          `json:"term,omitzero"`
+	Ballot  Ballot        `json:"term,omitzero"`
 	Why     string        `json:"why,omitempty"`     // query: why this side is not primary
 	Record  Record        `json:"record,omitzero"`   // accept
 	Warning string        `json:"warning,omitempty"` // accept: for the administrator
@@ -55,7 +55,7 @@ type answer struct {
 	// The remaining fields answer a query or a promise. Idle is the time since the member last
 	// accepted or renewed. No lease of its components has started since then.
 	Idle     time.Duration `json:"idle,omitempty"`
-	Promised Term          `json:"promised,omitzero"`
+	Promised Ballot        `json:"promised,omitzero"`
 	Record   Record        `json:"record,omitzero"`
 }
 

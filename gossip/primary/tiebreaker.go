@@ -75,8 +75,8 @@ func (c Component) tieBreaker() TieBreaker {
 type Witness interface {
 	// Read returns the witness's ID and record. A witness that lost its disk has a new ID.
 	Read(ctx context.Context) (id string, record Record, err error)
-	// Replace stores next if the witness has this ID and its record is still of term seen.
-	Replace(ctx context.Context, id string, seen Term, next Record) error
+	// Replace stores next if the witness has this ID and its record is still of ballot seen.
+	Replace(ctx context.Context, id string, seen Ballot, next Record) error
 }
 
 // watchWitness polls the witness, to learn its ID and to report a failure before a tie occurs.

@@ -56,8 +56,8 @@ func NewCluster(net *Network, n int) *Cluster {
 func (c *Cluster) Add() *Node {
 	i := len(c.Nodes) + 1
 	n := &Node{
-		Name: fmt.Sprintf("n%d", i), Number: crdt.NodeNumber(i), cluster: c, //nolint:gosec // few nodes
-		Addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), Port), //nolint:gosec // likewise
+		Name: fmt.Sprintf("n%d", i), Number: crdt.NodeNumber(i), cluster: c,
+		Addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 1, byte(i >> 8), byte(i)}), Port),
 	}
 	c.Nodes = append(c.Nodes, n)
 	return n
@@ -74,7 +74,7 @@ func (n *Node) Start(seeds ...netip.AddrPort) error {
 		if c.Replica != nil {
 			n.Replica = c.Replica(n)
 		} else {
-			n.Replica = NewReplica(crdt.Origin(n.Number)<<16 | crdt.Origin(n.starts)) //nolint:gosec // unique
+			n.Replica = NewReplica(crdt.Origin(n.Number)<<16 | crdt.Origin(n.starts))
 		}
 	}
 	cfg := gossip.DefaultConfig()

@@ -42,7 +42,7 @@ type Network struct {
 func NewNetwork(seed uint64) *Network {
 	return &Network{
 		Latency: 200 * time.Microsecond, Jitter: 200 * time.Microsecond,
-		rand:       rand.New(rand.NewPCG(seed, 1)), //nolint:gosec // chances are to be repeatable
+		rand:       rand.New(rand.NewPCG(seed, 1)),
 		ports:      make(map[netip.AddrPort]*port),
 		fences:     make(map[netip.AddrPort]*fence),
 		conns:      make(map[*conn]struct{}),

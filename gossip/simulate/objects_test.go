@@ -73,9 +73,9 @@ func (c cost) String() string {
 // costs measures one cluster with increasing numbers of objects.
 func costs(t *testing.T, n int, counts []int) (out []cost) {
 	t.Helper()
-	rng := rand.New(rand.NewPCG(uint64(n), 2)) //nolint:gosec // the random sequence must be reproducible
+	rng := rand.New(rand.NewPCG(uint64(n), 2))
 	before := heap()
-	c := simulate.NewCluster(simulate.NewNetwork(uint64(n)), n) //nolint:gosec // small
+	c := simulate.NewCluster(simulate.NewNetwork(uint64(n)), n)
 	defer func() {
 		if err := c.StopAll(); err != nil {
 			t.Errorf("stop: %v", err)

@@ -12,6 +12,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 	"github.com/mootkube/moot/gossip/exchange"
 	"github.com/mootkube/moot/gossip/store"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // frameBytes is the approximate size of a frame from a [Replica].
@@ -213,7 +214,7 @@ func (r *Replica) Get(key string) ([]byte, bool) {
 
 // Tail streams the log from its beginning and skips the changes that have includes.
 func (r *Replica) Tail(_ context.Context, have crdt.Vector, _ bool, delay func(crdt.Origin) time.Duration) (exchange.Tail, error) {
-	return &tail{replica: r, delay: delay, have: have.Clone(), heard: make(chan struct{}, 1)}, nil
+	return &tail{replica: r, delay: delay, have: have.Clone(), heard: wake.New()}, nil
 }
 
 type tail struct {
@@ -221,7 +222,7 @@ type tail struct {
 	delay   func(crdt.Origin) time.Duration
 	next    int
 	pending time.Time // when the pending changes started to wait for their delay
-	heard   chan struct{}
+	heard   wake.Signal
 
 	mu   sync.Mutex
 	have crdt.Vector
@@ -231,10 +232,7 @@ func (t *tail) Acked(v crdt.Vector) {
 	t.mu.Lock()
 	t.have.Join(v)
 	t.mu.Unlock()
-	select {
-	case t.heard <- struct{}{}:
-	default:
-	}
+	t.heard.Fire()
 }
 
 func (t *tail) Close() {}

@@ -76,9 +76,9 @@ func quantile(d []time.Duration, q float64) time.Duration {
 // run measures one cluster.
 func run(t *testing.T, n int) report {
 	r := report{nodes: n}
-	rng := rand.New(rand.NewPCG(uint64(n), 1)) //nolint:gosec // the random sequence must be reproducible
+	rng := rand.New(rand.NewPCG(uint64(n), 1))
 	before := heap()
-	c := simulate.NewCluster(simulate.NewNetwork(uint64(n)), n) //nolint:gosec // small
+	c := simulate.NewCluster(simulate.NewNetwork(uint64(n)), n)
 	defer func() {
 		if err := c.StopAll(); err != nil {
 			t.Errorf("stop: %v", err)

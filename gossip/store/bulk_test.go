@@ -113,7 +113,7 @@ func TestBulkKnownAlready(t *testing.T) {
 // the rest.
 func TestBulkPowerLoss(t *testing.T) {
 	frames := sent(t, 3000)
-	rng := rand.New(rand.NewPCG(uint64(os.Getpid()), 0)) //nolint:gosec // test randomness
+	rng := rand.New(rand.NewPCG(uint64(os.Getpid()), 0))
 	for range 5 {
 		loseBulkPower(t, frames, rng)
 	}

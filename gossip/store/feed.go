@@ -8,6 +8,7 @@ import (
 
 	"github.com/mootkube/moot/gossip/crdt"
 	"github.com/mootkube/moot/gossip/term"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // Start says where a follower continues.
@@ -37,7 +38,7 @@ type Segment struct {
 // Feed sends this replica's history to one follower. It is not safe for concurrent use.
 type Feed struct {
 	store *Store
-	wake  chan struct{}
+	wake  wake.Signal
 	start Start
 	next  int64 // the follower has all changes up to this revision
 	floor int64 // the last floor sent
@@ -57,7 +58,7 @@ func (s *Store) Feed(from Position) (*Feed, error) {
 	if !v.included.includes(from.Vector) {
 		return nil, fmt.Errorf("send history: %w: the follower has changes that this replica lacks", ErrDiverged)
 	}
-	f := &Feed{store: s, wake: make(chan struct{}, 1), start: Start{Terms: v.shared.terms, Vector: v.included.vector()}, floor: v.floor}
+	f := &Feed{store: s, wake: wake.New(), start: Start{Terms: v.shared.terms, Vector: v.included.vector()}, floor: v.floor}
 	fork, related := term.Fork(v.shared.terms, v.shared.last, from.Terms, from.Revision)
 	switch {
 	case !related || fork < max(v.lastForgotten, from.LastForgotten):
@@ -219,10 +220,7 @@ func (f *Feed) read(versions []*version) ([]*crdt.Record, error) {
 }
 
 func (f *Feed) signal() {
-	select {
-	case f.wake <- struct{}{}:
-	default:
-	}
+	f.wake.Fire()
 }
 
 // wakeFeeds tells the feeds that there is more to send.

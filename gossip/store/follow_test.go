@@ -89,7 +89,7 @@ func lead(t *testing.T, s *Store, id term.ID, others ...*Store) {
 
 func member(t *testing.T, number int) *Store {
 	cfg := testConfig(t)
-	cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(number), 0, vfs.NewMem() //nolint:gosec // small test value
+	cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(number), 0, vfs.NewMem()
 	s, _ := start(t, cfg)
 	return s
 }
@@ -359,7 +359,7 @@ func TestLeaseOutlivesLeaders(t *testing.T) {
 	var stores []*Store
 	for i := range 2 {
 		cfg := testConfig(t)
-		cfg.Node, cfg.BallastBytes, cfg.FS, cfg.Now = crdt.NodeNumber(i+1), 0, vfs.NewMem(), clock //nolint:gosec // small
+		cfg.Node, cfg.BallastBytes, cfg.FS, cfg.Now = crdt.NodeNumber(i+1), 0, vfs.NewMem(), clock
 		s, _ := start(t, cfg)
 		stores = append(stores, s)
 	}

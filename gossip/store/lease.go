@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 
 	"github.com/mootkube/moot/gossip/crdt"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // maxLeaseTTL is the longest lease in seconds, as in etcd.
@@ -39,7 +40,7 @@ func (l *lease) remaining(now time.Time) int64 {
 // but never shorter.
 type lessor struct {
 	now  func() time.Time
-	wake chan struct{} // the next deadline may be earlier now
+	wake wake.Signal // the next deadline may be earlier now
 	// late is the extra time that this node gives to other nodes' leases, so that the granting node
 	// expires them first if it is alive.
 	late time.Duration
@@ -51,7 +52,7 @@ type lessor struct {
 func newLessor(now func() time.Time) *lessor {
 	return &lessor{
 		now:    now,
-		wake:   make(chan struct{}, 1),
+		wake:   wake.New(),
 		late:   2*time.Second + rand.N(8*time.Second),
 		leases: make(map[int64]*lease),
 	}
@@ -237,10 +238,7 @@ func (s *Store) Leases() []int64 {
 }
 
 func (ls *lessor) signal() {
-	select {
-	case ls.wake <- struct{}{}:
-	default:
-	}
+	ls.wake.Fire()
 }
 
 // alive reports whether a key may be attached to the lease.

@@ -29,7 +29,7 @@ func TestStashIsMergedBack(t *testing.T) {
 	owed = crdt.Vector{alone: 4, other: 3}.Append(owed)
 	err = db.Set(stashVectorsKey, owed, pebble.Sync)
 	for i := range int64(4) {
-		r := crdt.Put(nil, fmt.Append(nil, "/registry/x/", i), []byte("x"), crdt.Dot{Origin: alone, Seq: uint64(i + 1)}, 3, crdt.Change{}) //nolint:gosec // small
+		r := crdt.Put(nil, fmt.Append(nil, "/registry/x/", i), []byte("x"), crdt.Dot{Origin: alone, Seq: uint64(i + 1)}, 3, crdt.Change{})
 		err = errors.Join(err, db.Set(numberKey(stashPrefix, i), crdt.AppendRecord(nil, r), pebble.Sync))
 	}
 	if err := errors.Join(err, db.Close()); err != nil {

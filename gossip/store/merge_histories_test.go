@@ -34,7 +34,7 @@ func meet(t *testing.T, rnd *rand.Rand) {
 	m := &meeting{t: t, rnd: rnd, wrote: map[string]bool{}}
 	for i := range 3 {
 		cfg := testConfig(t)
-		cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(i+1), 0, vfs.NewMem() //nolint:gosec // small test value
+		cfg.Node, cfg.BallastBytes, cfg.FS = crdt.NodeNumber(i+1), 0, vfs.NewMem()
 		if rnd.IntN(2) == 0 {
 			cfg.HistoryEntries = 20 // so that some need a snapshot
 		}
@@ -82,12 +82,12 @@ func (m *meeting) side(members []int) {
 	var others []*Store
 	for _, i := range members[1:] {
 		others = append(others, m.stores[i])
-		if err := m.stores[i].Promise(t.Context(), term.ID{Number: m.term + 1, Leader: crdt.NodeNumber(members[0] + 1)}); err != nil { //nolint:gosec // small
+		if err := m.stores[i].Promise(t.Context(), term.ID{Number: m.term + 1, Leader: crdt.NodeNumber(members[0] + 1)}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	m.term++
-	id := term.ID{Number: m.term, Leader: crdt.NodeNumber(members[0] + 1)} //nolint:gosec // small
+	id := term.ID{Number: m.term, Leader: crdt.NodeNumber(members[0] + 1)}
 	lead(t, leader, id, others...)
 	leader.Confirm(id, 1<<62)
 	for _, o := range others {

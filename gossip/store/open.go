@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/mootkube/moot/gossip/store/disk"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // Open opens or creates the store in cfg.Dir and reads its index into memory. It starts no
@@ -53,7 +54,7 @@ func open(cfg Config, lock *pebble.Lock, now time.Time) (*Store, error) {
 		queue:   make(chan *request, cfg.QueueLength),
 		failure: make(chan struct{}),
 		idle:    make(chan struct{}, 1),
-		nudge:   make(chan struct{}, 1),
+		nudge:   wake.New(),
 		stop:    make(chan struct{}),
 		stopped: make(chan struct{}),
 		space: &disk.Space{

@@ -66,7 +66,7 @@ var (
 func (p *sharedPosition) encode() []byte {
 	last := uint64(0) // 0 means the end of the log
 	if p.partial {
-		last = uint64(p.last) //nolint:gosec // revisions are positive
+		last = uint64(p.last)
 	}
 	flags := uint64(0)
 	if p.partial {
@@ -94,7 +94,7 @@ func readShared(db *pebble.DB, newest int64) (sharedPosition, error) {
 	if n <= 0 || m <= 0 {
 		return sharedPosition{}, errors.New("read shared history: malformed")
 	}
-	p := sharedPosition{last: int64(last), partial: flags&1 != 0} //nolint:gosec // checked by terms
+	p := sharedPosition{last: int64(last), partial: flags&1 != 0}
 	if p.terms, err = term.DecodeLine(b[n+m:]); err != nil {
 		return sharedPosition{}, fmt.Errorf("read shared history: %w", err)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/mootkube/moot/gossip/crdt"
 	"github.com/mootkube/moot/gossip/store/disk"
 	"github.com/mootkube/moot/gossip/term"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // Store is a multi-version key-value store. Its methods may be called from
@@ -66,7 +67,7 @@ type Store struct {
 	failOnce sync.Once
 	failErr  error // set before failure is closed
 
-	nudge   chan struct{} // wakes the committer for compaction
+	nudge   wake.Signal   // wakes the committer for compaction
 	stop    chan struct{} // closed by Close
 	stopped chan struct{} // closed when Run has returned
 	running atomic.Bool   // Run has been called
@@ -226,8 +227,5 @@ func (s *Store) SetNode(ctx context.Context, n crdt.NodeNumber) error {
 }
 
 func (s *Store) nudgeCommitter() {
-	select {
-	case s.nudge <- struct{}{}:
-	default:
-	}
+	s.nudge.Fire()
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/gossip/crdt"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // Limits of a frame. It ends with the record that reaches one of them.
@@ -41,7 +42,7 @@ type Tail struct {
 
 	store     *Store
 	merged    bool // see [Store.TailToMerge]
-	wake      chan struct{}
+	wake      wake.Signal
 	have      crdt.Vector   // the peer's version vector once it has applied all returned frames
 	sent      crdt.Vector   // the last Frame.Vector
 	next      int64         // the history before this revision has been handled
@@ -79,7 +80,7 @@ func (s *Store) tail(ctx context.Context, have crdt.Vector, merged bool) (*Tail,
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	t := &Tail{store: s, merged: merged, wake: make(chan struct{}, 1), have: have.Clone(), sent: crdt.Vector{}}
+	t := &Tail{store: s, merged: merged, wake: wake.New(), have: have.Clone(), sent: crdt.Vector{}}
 	s.hub.mu.Lock()
 	if s.hub.closed {
 		s.hub.mu.Unlock()
@@ -121,10 +122,7 @@ func (t *Tail) Acked(have crdt.Vector) {
 }
 
 func (t *Tail) signal() {
-	select {
-	case t.wake <- struct{}{}:
-	default:
-	}
+	t.wake.Fire()
 }
 
 // Next waits for the next frame and returns it. A frame has at least one record or a newer vector,

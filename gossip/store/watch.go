@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/mootkube/moot/gossip/crdt"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // change is one committed change on its way to the watchers.
@@ -122,7 +123,7 @@ type Watcher struct {
 	store    *Store
 	key, end []byte
 	events   chan Batch
-	wake     chan struct{} // the queue has changed or progress was requested
+	wake     wake.Signal   // the queue has changed or progress was requested
 	done     chan struct{} // closed when its goroutine is gone
 	quit     chan struct{} // closed to end it
 	quitOnce sync.Once
@@ -160,7 +161,7 @@ func (s *Store) Watch(ctx context.Context, req WatchRequest) (*Watcher, error) {
 		key:    req.Key,
 		end:    req.End,
 		events: make(chan Batch),
-		wake:   make(chan struct{}, 1),
+		wake:   wake.New(),
 		done:   make(chan struct{}),
 		quit:   make(chan struct{}),
 		next:   start,
@@ -214,10 +215,7 @@ func (w *Watcher) finish(err error) {
 }
 
 func (w *Watcher) signal() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
+	w.wake.Fire()
 }
 
 // offerLocked queues the changes that are in the watcher's range.

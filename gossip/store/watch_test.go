@@ -331,7 +331,7 @@ func TestNothingStays(t *testing.T) {
 	put(t, s, "/a", "never read")
 	stop()
 	for i, w := range watchers {
-		for range w.Events() { //nolint:revive // drains
+		for range w.Events() {
 		}
 		if want := map[bool]error{true: nil, false: ErrClosed}[i == 0]; !errors.Is(w.Err(), want) {
 			t.Errorf("watcher %d ended with %v, want %v", i, w.Err(), want)

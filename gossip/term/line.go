@@ -114,8 +114,8 @@ func (l Line) Append(b []byte) []byte {
 	for _, s := range l {
 		b = binary.AppendUvarint(b, s.Number)
 		b = binary.AppendUvarint(b, uint64(s.Leader))
-		b = binary.AppendUvarint(b, uint64(s.First))    //nolint:gosec // revisions are positive
-		b = binary.AppendUvarint(b, uint64(s.Previous)) //nolint:gosec // likewise
+		b = binary.AppendUvarint(b, uint64(s.First))
+		b = binary.AppendUvarint(b, uint64(s.Previous))
 		flags := uint64(0)
 		if s.Forgot {
 			flags = 1

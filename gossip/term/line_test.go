@@ -68,7 +68,7 @@ func TestContains(t *testing.T) {
 func TestLineIsBounded(t *testing.T) {
 	var l Line
 	for i := range int64(3 * maxTerms) {
-		l = l.Open(open(uint64(i+1), 1, at(i+1, 1), at(i, 1))) //nolint:gosec // positive
+		l = l.Open(open(uint64(i+1), 1, at(i+1, 1), at(i, 1)))
 	}
 	if len(l) != maxTerms || l.Last().Number != 3*maxTerms {
 		t.Errorf("%d terms, the last is %s", len(l), l.Last())

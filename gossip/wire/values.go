@@ -91,7 +91,7 @@ func (r *Reader) Count() int {
 		r.Fail("invalid count")
 		return 0
 	}
-	return int(n) //nolint:gosec // bounded
+	return int(n)
 }
 
 // Take reads n bytes. The result shares memory with B.

@@ -29,7 +29,7 @@ func Begin(b []byte, k Kind) []byte { return append(b, 0, 0, 0, 0, byte(k)) }
 
 // End fills in the length of the message in b[start:].
 func End(b []byte, start int) []byte {
-	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-headBytes)) //nolint:gosec // bounded by what is sent
+	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-headBytes))
 	return b
 }
 

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 // delays are the times to wait after the address has disappeared.
@@ -86,12 +88,12 @@ func (w Watcher) run(ctx context.Context, ready func(), d delays, watch func(con
 		case <-timer.C:
 		case _, open = <-changed:
 			timer.Stop()
-			if !pause(ctx, settle) {
+			if !wake.Sleep(ctx, settle) {
 				return nil
 			}
 		}
 		if !open { // the check below covers the lost updates
-			if !pause(ctx, watchRetry) {
+			if !wake.Sleep(ctx, watchRetry) {
 				return nil
 			}
 			again, err := watch(ctx)
@@ -217,13 +219,8 @@ func subscribe(ctx context.Context) (<-chan struct{}, error) {
 		stop()
 		return nil, fmt.Errorf("watch addresses and routes: %w", err)
 	}
-	changed := make(chan struct{}, 1)
-	poke := func() {
-		select {
-		case changed <- struct{}{}:
-		default: // a signal is already pending
-		}
-	}
+	changed := wake.New()
+	poke := changed.Fire
 	var both sync.WaitGroup
 	both.Go(func() {
 		defer stop()
@@ -242,16 +239,4 @@ func subscribe(ctx context.Context) (<-chan struct{}, error) {
 		close(changed)
 	}()
 	return changed, nil
-}
-
-// pause waits for d. It returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
 }

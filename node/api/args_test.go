@@ -7,9 +7,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/mootkube/moot/node/pki"
 	utilfeature "k8s.io/apiserver/pkg/util/feature"
 	"k8s.io/kubernetes/cmd/kube-apiserver/app/options"
+
+	"github.com/mootkube/moot/node/pki"
 )
 
 func testConfig(args ...string) Config {
@@ -86,7 +87,7 @@ func TestOlderMinorIsServed(t *testing.T) {
 		if _, err := New(cfg); err != nil {
 			t.Fatal(err)
 		}
-		if got := int(utilfeature.DefaultMutableFeatureGate.EmulationVersion().Minor()); got != cfg.Minor { //nolint:gosec // minor versions are small
+		if got := int(utilfeature.DefaultMutableFeatureGate.EmulationVersion().Minor()); got != cfg.Minor {
 			t.Fatalf("feature gates emulate 1.%d, want 1.%d", got, cfg.Minor)
 		}
 		return

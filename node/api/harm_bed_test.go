@@ -16,38 +16,39 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/mootkube/moot/sched"
+	"github.com/mootkube/moot/sched/nodes"
 	"github.com/mootkube/moot/sched/partition"
 )
 
-// harmBed is one term with real controllers and a real API server, on three nodes. The test plays
+// harmBed is one tenure with real controllers and a real API server, on three nodes. The test plays
 // the kubelets, the membership and the primary component.
 type harmBed struct {
 	*plane
 	who      *fakeMembership
 	minority atomic.Bool
 	ns       string
-	terms    uint64
+	tenures  uint64
 }
 
 const returnSettle = time.Second
 
-// lead starts a term on healthy nodes, and creates a namespace for the test.
+// lead starts a tenure on healthy nodes, and creates a namespace for the test.
 func (b *harmBed) lead(t *testing.T, evictionDelay time.Duration) {
 	t.Helper()
-	b.terms++
-	b.who, b.ns = newCrowd("n1", "n2", "n3"), fmt.Sprint("harm-", b.terms)
+	b.tenures++
+	b.who, b.ns = newCrowd("n1", "n2", "n3"), fmt.Sprint("harm-", b.tenures)
 	b.minority.Store(false)
-	cfg := b.term(b.terms, nil)
+	cfg := b.tenure(b.tenures, nil)
 	cfg.Node, cfg.Nodes, cfg.Changed, cfg.Report = "elsewhere", b.who.members, b.who.changed, b.who.tell
 	cfg.EvictionDelay, cfg.StallGrace, cfg.ReturnSettle = evictionDelay, time.Second, returnSettle
 	cfg.APIServers = func() []netip.AddrPort { return nil }
-	cfg.Component = &sched.Component{Side: b.side, Confirm: func(context.Context) error {
+	cfg.Component = &nodes.Component{Side: b.side, Confirm: func(context.Context) error {
 		if b.minority.Load() {
 			return errors.New("not primary")
 		}
 		return nil
 	}}
-	run(t, "term", func(ctx context.Context) error { return sched.Run(ctx, cfg) })
+	run(t, "tenure", func(ctx context.Context) error { return sched.Run(ctx, cfg) })
 	_, err := b.client.CoreV1().Namespaces().Create(t.Context(), &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: b.ns}}, metav1.CreateOptions{})
 	check(t, err)
 	await(t, "service account and healthy nodes", func(ctx context.Context) bool {
@@ -66,10 +67,10 @@ func (b *harmBed) lead(t *testing.T, evictionDelay time.Duration) {
 }
 
 // side counts dead members as fenced.
-func (b *harmBed) side() sched.Side {
-	side := sched.Side{Primary: !b.minority.Load()}
+func (b *harmBed) side() nodes.Side {
+	side := nodes.Side{Primary: !b.minority.Load()}
 	for _, m := range b.who.members() {
-		if side.Primary && m.State == sched.NodeDead {
+		if side.Primary && m.State == nodes.Dead {
 			side.Fenced = append(side.Fenced, m.Name)
 		}
 	}
@@ -189,18 +190,18 @@ func (b *harmBed) untouched(t *testing.T, pods ...*corev1.Pod) {
 	}
 }
 
-func (b *harmBed) awaitReport(t *testing.T, node, what string, is func(sched.NodeReport) bool) {
+func (b *harmBed) awaitReport(t *testing.T, node, what string, is func(nodes.NodeReport) bool) {
 	t.Helper()
 	await(t, "a report of "+what, func(context.Context) bool {
 		b.who.mu.Lock()
 		defer b.who.mu.Unlock()
-		return slices.ContainsFunc(b.who.report.Nodes, func(n sched.NodeReport) bool { return n.Name == node && is(n) })
+		return slices.ContainsFunc(b.who.report.Nodes, func(n nodes.NodeReport) bool { return n.Name == node && is(n) })
 	})
 }
 
 // lose declares a node dead, and waits until upstream's controller has tainted it.
 func (b *harmBed) lose(t *testing.T, node string) {
 	t.Helper()
-	b.who.set(sched.NodeDead, node)
+	b.who.set(nodes.Dead, node)
 	await(t, "taint of "+node, func(ctx context.Context) bool { return tainted(ctx, t, b.plane, node, corev1.TaintNodeUnreachable) })
 }

@@ -17,7 +17,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/mootkube/moot/sched"
+	"github.com/mootkube/moot/sched/nodes"
 	"github.com/mootkube/moot/sched/partition"
 	"github.com/mootkube/moot/testbed/loopback"
 )
@@ -60,12 +60,12 @@ func (b *harmBed) originalReturns(t *testing.T) {
 	b.lose(t, "n2")
 	substitute := b.awaitSubstitute(t, original)
 	b.patchStatus(t, original, `{"metadata":{"labels":{"changed":"yes"}}}`) // upstream's node controller reacts to any change
-	b.awaitReport(t, "n2", "one substitute and one waiting pod", func(n sched.NodeReport) bool { return n.Substituted == 1 && n.Waiting == 1 })
+	b.awaitReport(t, "n2", "one substitute and one waiting pod", func(n nodes.NodeReport) bool { return n.Substituted == 1 && n.Waiting == 1 })
 	b.untouched(t, original, bare) // it is its Service's last endpoint
 	b.setReady(t, substitute)
 	b.awaitSame(t, original, "not ready", func(pod *corev1.Pod) bool { return !isReady(pod) })
 	returned := time.Now()
-	b.who.set(sched.NodeAlive, "n2")
+	b.who.set(nodes.Alive, "n2")
 	if isReady(b.awaitSame(t, substitute, "deleted", isDeleted)) || time.Since(returned) < returnSettle {
 		t.Error("the substitute ended while it was an endpoint, or before the node could have caught up")
 	}
@@ -79,7 +79,7 @@ func (b *harmBed) awaitEnding(t *testing.T, original *corev1.Pod) *corev1.Pod {
 	b.lose(t, "n2")
 	substitute := b.setReady(t, b.awaitSubstitute(t, original))
 	b.who.setMerging("n2", true)
-	b.who.set(sched.NodeAlive, "n2")
+	b.who.set(nodes.Alive, "n2")
 	return b.awaitSame(t, substitute, "ending", isEnding)
 }
 
@@ -125,7 +125,7 @@ func (b *harmBed) primaryDeletes(t *testing.T) {
 		b.untouched(t, b.awaitSame(t, pod, "not ready", func(pod *corev1.Pod) bool { return !isReady(pod) }))
 	}
 	b.minority.Store(false)
-	b.who.set(sched.NodeDead, "n2")
+	b.who.set(nodes.Dead, "n2")
 	b.awaitSame(t, original, "deleted", isDeleted)
 	b.awaitSame(t, bare, "deleted", isDeleted)
 	b.awaitSame(t, substitute, "an ordinary replica", func(pod *corev1.Pod) bool {
@@ -135,7 +135,7 @@ func (b *harmBed) primaryDeletes(t *testing.T) {
 
 func (b *harmBed) stall(t *testing.T) {
 	pod := b.start(t, "ReplicaSet", podOn("web", "n2"))
-	b.who.set(sched.NodeStalled, "n2")
+	b.who.set(nodes.Stalled, "n2")
 	await(t, "n2 to be lost", func(ctx context.Context) bool { return tainted(ctx, t, b.plane, "n2", corev1.TaintNodeUnreachable) })
 	if other := b.start(t, "ReplicaSet", podOn("other", "n2")); other.Spec.NodeName == "n2" {
 		t.Error("a new pod was bound to the stalled node")
@@ -164,7 +164,7 @@ func (b *harmBed) sameNode(t *testing.T) {
 	b.lose(t, "n2")
 	substitute := b.awaitPod(t, "web", "a substitute", func(pod *corev1.Pod) bool { return pod.UID != original.UID })
 	original = b.patchStatus(t, original, `{"status":{"conditions":[{"type":"Ready","status":"False"}]}}`)
-	b.who.set(sched.NodeAlive, "n2")
+	b.who.set(nodes.Alive, "n2")
 	b.awaitGone(t, substitute) // it would be terminating if it had been bound
 	b.untouched(t, original)
 }
@@ -178,7 +178,7 @@ func (b *harmBed) noLoops(t *testing.T) {
 	b.lose(t, "n3")
 	b.awaitSubstitute(t, tolerant)
 	successor := b.awaitPod(t, "db", "new", func(pod *corev1.Pod) bool { return pod.UID != db.UID })
-	b.awaitReport(t, "n3", "two pods that stay", func(n sched.NodeReport) bool { return n.Staying == 2 && n.Replacing == 0 })
+	b.awaitReport(t, "n3", "two pods that stay", func(n nodes.NodeReport) bool { return n.Staying == 2 && n.Replacing == 0 })
 	b.untouched(t, successor)
 	if pods := b.pods(t, "named"); len(pods) != 1 || pods[0].UID != named.UID || isDeleted(&pods[0]) {
 		t.Errorf("the ReplicaSet with a node name has %d pods, or not its first one", len(pods))
@@ -331,9 +331,9 @@ func (b *harmBed) exclusiveClaims(t *testing.T) {
 
 	b.minority.Store(true)
 	b.lose(t, "n2")
-	b.awaitReport(t, "n2", "two pods that wait for the fence", func(n sched.NodeReport) bool { return n.WaitingOnce == 2 })
+	b.awaitReport(t, "n2", "two pods that wait for the fence", func(n nodes.NodeReport) bool { return n.WaitingOnce == 2 })
 	b.minority.Store(false)
-	b.who.set(sched.NodeDead, "n2")
+	b.who.set(nodes.Dead, "n2")
 	nodes := map[string]bool{}
 	for _, old := range []*corev1.Pod{first, second} {
 		b.awaitGone(t, old)

@@ -19,32 +19,33 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 
 	"github.com/mootkube/moot/sched"
+	"github.com/mootkube/moot/sched/nodes"
 )
 
-// fakeMembership is a membership that the test controls. It also stores the term's report.
+// fakeMembership is a membership that the test controls. It also stores the tenure's report.
 type fakeMembership struct {
 	changed chan struct{}
 
 	mu     sync.Mutex
-	health map[string]sched.NodeHealth
-	report sched.Report
+	health map[string]nodes.Health
+	report nodes.Report
 }
 
 func newCrowd(names ...string) *fakeMembership {
-	c := &fakeMembership{changed: make(chan struct{}, 1), health: map[string]sched.NodeHealth{}}
+	c := &fakeMembership{changed: make(chan struct{}, 1), health: map[string]nodes.Health{}}
 	for _, name := range names {
-		c.health[name] = sched.NodeHealth{Name: name, State: sched.NodeAlive, Since: time.Now(), StartTime: 1}
+		c.health[name] = nodes.Health{Name: name, State: nodes.Alive, Since: time.Now(), StartTime: 1}
 	}
 	return c
 }
 
-func (c *fakeMembership) set(state sched.NodeState, names ...string) {
+func (c *fakeMembership) set(state nodes.State, names ...string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range names {
 		h := c.health[name]
 		h.State, h.Since = state, time.Now()
-		if state == sched.NodeRestarting {
+		if state == nodes.Restarting {
 			h.Until = h.Since.Add(time.Hour)
 		}
 		c.health[name] = h
@@ -63,7 +64,7 @@ func (c *fakeMembership) setMerging(name string, merging bool) {
 	c.health[name] = h
 }
 
-func (c *fakeMembership) members() (out []sched.NodeHealth) {
+func (c *fakeMembership) members() (out []nodes.Health) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, h := range c.health {
@@ -72,13 +73,13 @@ func (c *fakeMembership) members() (out []sched.NodeHealth) {
 	return out
 }
 
-func (c *fakeMembership) tell(r sched.Report) {
+func (c *fakeMembership) tell(r nodes.Report) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.report = r
 }
 
-func (c *fakeMembership) verdict(name string) sched.Verdict {
+func (c *fakeMembership) verdict(name string) nodes.Verdict {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, n := range c.report.Nodes {
@@ -89,7 +90,7 @@ func (c *fakeMembership) verdict(name string) sched.Verdict {
 	return ""
 }
 
-// One term with real controllers and a real API server. The test plays the kubelets and the
+// One tenure with real controllers and a real API server. The test plays the kubelets and the
 // membership.
 func TestMembers(t *testing.T) {
 	p := startPlane(t)
@@ -98,13 +99,13 @@ func TestMembers(t *testing.T) {
 		makeNode(t, p, name)
 	}
 	who := newCrowd(names...)
-	cfg := p.term(1, nil)
+	cfg := p.tenure(1, nil)
 	cfg.Node, cfg.Nodes, cfg.Changed, cfg.Report = "elsewhere", who.members, who.changed, who.tell
 	cfg.ReturnSettle = 0
 	cfg.NodeGrace = 12 * time.Second // no kubelet renews the Leases; the leader does
 	cfg.APIServers = func() []netip.AddrPort { return nil }
 	started := time.Now()
-	run(t, "term", func(ctx context.Context) error { return sched.Run(ctx, cfg) })
+	run(t, "tenure", func(ctx context.Context) error { return sched.Run(ctx, cfg) })
 	for _, name := range names { // otherwise all pods go to the first ready nodes
 		await(t, name+" to accept pods", func(ctx context.Context) bool {
 			node, err := p.client.CoreV1().Nodes().Get(ctx, name, metav1.GetOptions{})
@@ -112,22 +113,22 @@ func TestMembers(t *testing.T) {
 		})
 	}
 	serve(t, p, "web", 6)
-	t.Logf("pods are bound %s after the start of the term", time.Since(started).Round(time.Millisecond))
+	t.Logf("pods are bound %s after the start of the tenure", time.Since(started).Round(time.Millisecond))
 	first := podsByName(t, p, "web")
 
 	// A short outage removes pods from the endpoints and leaves no trace.
-	who.set(sched.NodeSuspect, "n2")
+	who.set(nodes.Suspect, "n2")
 	since := time.Now()
 	awaitEndpoints(t, p, "web", func(ready map[string]int) bool { return ready["n2"] == 0 && len(ready) == 2 })
 	t.Logf("a suspect node's pods were removed from the endpoints after %s", time.Since(since).Round(time.Millisecond))
-	who.set(sched.NodeAlive, "n2")
+	who.set(nodes.Alive, "n2")
 	since = time.Now()
 	awaitEndpoints(t, p, "web", func(ready map[string]int) bool { return len(ready) == 3 })
 	t.Logf("the pods were back in the endpoints after %s", time.Since(since).Round(time.Millisecond))
 	sameStatus(t, first, podsByName(t, p, "web"))
 
 	// A node that restarts keeps its pods and endpoints and gets no new ones.
-	who.set(sched.NodeRestarting, "n3")
+	who.set(nodes.Restarting, "n3")
 	await(t, "taint of n3", func(ctx context.Context) bool { return tainted(ctx, t, p, "n3", "moot.local/member-away") })
 	serve(t, p, "other", 4)
 	for _, pod := range podsByName(t, p, "other") {
@@ -136,7 +137,7 @@ func TestMembers(t *testing.T) {
 		}
 	}
 	sameStatus(t, first, podsByName(t, p, "web"))
-	who.set(sched.NodeAlive, "n3")
+	who.set(nodes.Alive, "n3")
 	await(t, "n3 without taint", func(ctx context.Context) bool { return !tainted(ctx, t, p, "n3", "moot.local/member-away") })
 
 	checkPolicyChanges(t, p, "other")
@@ -150,7 +151,7 @@ func TestMembers(t *testing.T) {
 // accepts pods when it returns. The other nodes' Leases are renewed throughout.
 func checkDeath(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
-	who.set(sched.NodeDead, "n2")
+	who.set(nodes.Dead, "n2")
 	since := time.Now()
 	var marked time.Time
 	await(t, "replacements of n2's pods", func(ctx context.Context) bool {
@@ -177,7 +178,7 @@ func checkDeath(t *testing.T, p *plane, who *fakeMembership) {
 		}
 	}
 	actAsKubelet(t, p, "web")
-	who.set(sched.NodeAlive, "n2")
+	who.set(nodes.Alive, "n2")
 	await(t, "n2 to be ready and without taints", func(ctx context.Context) bool {
 		node, err := p.client.CoreV1().Nodes().Get(ctx, "n2", metav1.GetOptions{})
 		return err == nil && len(node.Spec.Taints) == 0 && node.Status.Conditions[0].Status == corev1.ConditionTrue
@@ -189,7 +190,7 @@ func checkDeath(t *testing.T, p *plane, who *fakeMembership) {
 func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
 	before := podsByName(t, p, "job")
-	who.set(sched.NodeDead, "n2", "n3")
+	who.set(nodes.Dead, "n2", "n3")
 	since := time.Now()
 	for _, name := range []string{"n2", "n3"} {
 		await(t, name+" to be not ready", func(ctx context.Context) bool { return !nodeReady(ctx, p, name) })
@@ -206,14 +207,14 @@ func checkMajority(t *testing.T, p *plane, who *fakeMembership) {
 		return live == 6
 	})
 	t.Logf("their pods are bound to the remaining node after %s", time.Since(since).Round(time.Millisecond))
-	if who.verdict("n2") != sched.VerdictEvict || who.verdict("n3") != sched.VerdictEvict {
+	if who.verdict("n2") != nodes.VerdictEvict || who.verdict("n3") != nodes.VerdictEvict {
 		t.Errorf("verdicts %s, %s", who.verdict("n2"), who.verdict("n3"))
 	}
 	for _, name := range []string{"n2", "n3"} { // give upstream's controller the chance to evict
 		await(t, "upstream's taint of "+name, func(ctx context.Context) bool { return tainted(ctx, t, p, name, corev1.TaintNodeUnreachable) })
 	}
 	actAsKubelet(t, p, "web")
-	who.set(sched.NodeAlive, "n2", "n3")
+	who.set(nodes.Alive, "n2", "n3")
 	for _, name := range []string{"n2", "n3"} {
 		await(t, name+" to be ready and without taints", func(ctx context.Context) bool {
 			node, err := p.client.CoreV1().Nodes().Get(ctx, name, metav1.GetOptions{})
@@ -274,7 +275,7 @@ func startJob(t *testing.T, p *plane, name string, pods int32) {
 // checkLeft checks that nothing remains of a member that has left.
 func checkLeft(t *testing.T, p *plane, who *fakeMembership) {
 	t.Helper()
-	who.set(sched.NodeLeft, "n3")
+	who.set(nodes.Left, "n3")
 	await(t, "n3 to be gone", func(ctx context.Context) bool {
 		_, nodeErr := p.client.CoreV1().Nodes().Get(ctx, "n3", metav1.GetOptions{})
 		_, leaseErr := p.client.CoordinationV1().Leases("kube-node-lease").Get(ctx, "n3", metav1.GetOptions{})

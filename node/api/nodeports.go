@@ -20,6 +20,9 @@ import (
 	"k8s.io/kubernetes/pkg/registry/core/service/allocator"
 	allocatorstorage "k8s.io/kubernetes/pkg/registry/core/service/allocator/storage"
 	"k8s.io/kubernetes/pkg/registry/core/service/portallocator"
+
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/sched/kube"
 )
 
 const (
@@ -42,7 +45,7 @@ const (
 type ports struct {
 	services corelisters.ServiceLister
 	synced   cache.InformerSynced
-	changed  chan struct{}
+	changed  wake.Signal
 	all      utilnet.PortRange
 	stored   *allocatorstorage.Etcd
 	bitmap   *portallocator.PortAllocator // backed by stored
@@ -54,15 +57,13 @@ func newPorts(config *app.Config) (*ports, error) {
 	config.KubeAPIs.ControlPlane.Generic.DisabledPostStartHooks.Insert(serviceRepairHook)
 	informer := config.KubeAPIs.ControlPlane.VersionedInformers.Core().V1().Services()
 	p := &ports{
-		services: informer.Lister(), synced: informer.Informer().HasSynced, changed: make(chan struct{}, 1),
+		services: informer.Lister(), synced: informer.Informer().HasSynced, changed: wake.New(),
 		all: config.KubeAPIs.ServiceNodePortRange, idle: map[int]time.Time{},
 	}
 	if p.all.Size == 0 {
 		p.all = kubeoptions.DefaultServiceNodePortRange
 	}
-	_, err := informer.Informer().AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc: func(any) { p.signal() }, UpdateFunc: func(any, any) { p.signal() }, DeleteFunc: func(any) { p.signal() },
-	})
+	_, err := informer.Informer().AddEventHandler(kube.OnChange(p.signal))
 	if err != nil {
 		return nil, fmt.Errorf("follow Services: %w", err)
 	}
@@ -82,10 +83,7 @@ func newPorts(config *app.Config) (*ports, error) {
 }
 
 func (p *ports) signal() {
-	select {
-	case p.changed <- struct{}{}:
-	default:
-	}
+	p.changed.Fire()
 }
 
 // hook starts the sync loop and waits a limited time for its first success, so that a ready server

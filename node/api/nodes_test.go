@@ -208,7 +208,7 @@ func replicate(ctx context.Context, from, to *node) error {
 	for {
 		frame, err := tail.Next(ctx)
 		if err == nil {
-			late := time.NewTimer(rand.N(40 * time.Millisecond)) //nolint:gosec // jitter needs no secure randomness
+			late := time.NewTimer(rand.N(40 * time.Millisecond))
 			select {
 			case <-late.C:
 			case <-ctx.Done():

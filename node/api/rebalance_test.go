@@ -17,21 +17,22 @@ import (
 	podutil "k8s.io/kubernetes/pkg/api/v1/pod"
 
 	"github.com/mootkube/moot/sched"
+	"github.com/mootkube/moot/sched/nodes"
 	"github.com/mootkube/moot/sched/partition"
 )
 
 const rebalanceSpace = "rebalance"
 
-// checkRebalance runs a term in which two Deployments have all replicas on one of two nodes. One is
+// checkRebalance runs a tenure in which two Deployments have all replicas on one of two nodes. One is
 // spread at once, the other when its disruption budget allows it. The test acts as the kubelets.
 func checkRebalance(t *testing.T, p *plane, cfg sched.Config) {
 	t.Helper()
 	cfg.Node, cfg.RebalanceAfter = "a", time.Second
-	cfg.Nodes = func() []sched.NodeHealth {
-		return []sched.NodeHealth{{Name: "a", State: sched.NodeAlive}, {Name: "b", State: sched.NodeAlive}}
+	cfg.Nodes = func() []nodes.Health {
+		return []nodes.Health{{Name: "a", State: nodes.Alive}, {Name: "b", State: nodes.Alive}}
 	}
-	cfg.Component = &sched.Component{
-		Side:    func() sched.Side { return sched.Side{Primary: true} },
+	cfg.Component = &nodes.Component{
+		Side:    func() nodes.Side { return nodes.Side{Primary: true} },
 		Confirm: func(context.Context) error { return nil },
 	}
 	ctx, end := context.WithCancel(t.Context())

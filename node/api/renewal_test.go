@@ -61,7 +61,7 @@ func checkRenewal(t *testing.T, p *plane) {
 // shown returns the certificate that the server presents for a server name.
 func (p *plane) shown(t *testing.T, name string) *x509.Certificate {
 	t.Helper()
-	dialer := tls.Dialer{Config: &tls.Config{ServerName: name, InsecureSkipVerify: true}} //nolint:gosec // only inspects the certificate
+	dialer := tls.Dialer{Config: &tls.Config{ServerName: name, InsecureSkipVerify: true}}
 	conn, err := dialer.DialContext(t.Context(), "tcp", fmt.Sprintf("127.0.0.1:%d", p.port))
 	check(t, err)
 	defer conn.Close() //nolint:errcheck // nothing was written

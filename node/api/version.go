@@ -8,5 +8,5 @@ import (
 // Minor returns the minor version of Kubernetes in this binary.
 func Minor() int {
 	version := compatibility.DefaultComponentGlobalsRegistry.EffectiveVersionFor(basecompatibility.DefaultKubeComponent)
-	return int(version.BinaryVersion().Minor()) //nolint:gosec // some dozens
+	return int(version.BinaryVersion().Minor())
 }

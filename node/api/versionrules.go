@@ -96,7 +96,7 @@ func foreignVersion(version string, is foreign) (crdt.Revision, bool) {
 	if err != nil || n == 0 {
 		return 0, false // 0 means any version
 	}
-	r := crdt.Revision(min(n, math.MaxInt64)) //nolint:gosec // bounded
+	r := crdt.Revision(min(n, math.MaxInt64))
 	return r, is(r)
 }
 

@@ -24,10 +24,10 @@ func (c *Config) NodeIPs() []netip.Addr {
 }
 
 // APIAddr is where others reach the Kubernetes API.
-func (c *Config) APIAddr() netip.AddrPort { return netip.AddrPortFrom(c.NodeIP, uint16(c.APIPort)) } //nolint:gosec // Validate bounds the port
+func (c *Config) APIAddr() netip.AddrPort { return netip.AddrPortFrom(c.NodeIP, uint16(c.APIPort)) }
 
 // PeerAddr is where other members reach this one.
-func (c *Config) PeerAddr() netip.AddrPort { return netip.AddrPortFrom(c.NodeIP, uint16(c.Port)) } //nolint:gosec // Validate bounds the port
+func (c *Config) PeerAddr() netip.AddrPort { return netip.AddrPortFrom(c.NodeIP, uint16(c.Port)) }
 
 // DNSServiceIPs returns the tenth address of each Service network, as in other distributions.
 func (c *Config) DNSServiceIPs() []netip.Addr { return c.ServiceIPs(10) }

@@ -52,15 +52,15 @@ func (c *Config) checkComponents(ctx context.Context) error {
 	server := api.DefaultConfig()
 	server.NodeIP, server.Args = ip, c.APIServerArgs
 
-	term := sched.DefaultConfig()
-	term.ControllerArgs, term.SchedulerArgs = c.ControllerArgs, c.SchedulerArgs
+	tenure := sched.DefaultConfig()
+	tenure.ControllerArgs, tenure.SchedulerArgs = c.ControllerArgs, c.SchedulerArgs
 
 	agent := kubelet.DefaultConfig()
 	agent.NodeName, agent.NodeIPs, agent.RuntimeSocket = "node", []netip.Addr{ip}, c.RuntimeSocket()
 	agent.CgroupRoot, agent.ExtraArgs = c.CgroupRoot, c.KubeletArgs
 
 	// Check the API server first: its arguments set the feature gates.
-	err := errors.Join(server.CheckArgs(ctx), term.CheckArgs(), agent.CheckArgs())
+	err := errors.Join(server.CheckArgs(ctx), tenure.CheckArgs(), agent.CheckArgs())
 	if filepath.IsAbs(c.DataDir) && filepath.IsAbs(c.StateDir) { // otherwise Validate reports the paths
 		containers := runtime.DefaultConfig()
 		containers.DataDir, containers.StateDir = c.DataDir, c.StateDir

@@ -16,7 +16,8 @@ import (
 	"github.com/mootkube/moot/node/once"
 	"github.com/mootkube/moot/node/pki/rotation"
 	"github.com/mootkube/moot/node/version"
-	"github.com/mootkube/moot/sched"
+	"github.com/mootkube/moot/sched/nodes"
+	"github.com/mootkube/moot/sched/scaler"
 )
 
 // Status is the status of a running node, as `moot status` shows it.
@@ -47,14 +48,14 @@ type Status struct {
 	// Scaling is the autoscaling status. It is nil without a provider.
 	Scaling *Scaling `json:"scaling,omitempty"`
 	// Leading is the leader's report. It is nil unless this node is the leader.
-	Leading *sched.Report `json:"leading,omitempty"`
+	Leading *nodes.Report `json:"leading,omitempty"`
 }
 
 // MemberStatus is a member and the replication between it and this node.
 type MemberStatus = gossip.MemberStatus
 
 // Scaling is the leader's autoscaling status.
-type Scaling = sched.Scaling
+type Scaling = scaler.Status
 
 // RunOnceStatus says which side a node is on, and what that means for its pods.
 type RunOnceStatus = once.Status
@@ -93,8 +94,8 @@ func (c *Server) fillStatus(ctx context.Context, s *Status) {
 
 // scalingOf returns the leader's autoscaling status. It returns nil if there is no provider or the
 // status is unreadable, for example because ConfigMaps are encrypted.
-func scalingOf(ctx context.Context, db Store) *sched.Scaling {
-	key := "/registry/configmaps/" + metav1.NamespaceSystem + "/" + sched.ScalingConfigMap
+func scalingOf(ctx context.Context, db Store) *scaler.Status {
+	key := "/registry/configmaps/" + metav1.NamespaceSystem + "/" + scaler.StatusConfigMap
 	found, err := db.Range(ctx, store.RangeRequest{Key: []byte(key)})
 	if err != nil || len(found.KVs) == 0 {
 		return nil
@@ -103,7 +104,7 @@ func scalingOf(ctx context.Context, db Store) *sched.Scaling {
 	if json.Unmarshal(found.KVs[0].Value, &kept) != nil {
 		return nil
 	}
-	s, err := sched.ReadScaling(&kept)
+	s, err := scaler.ReadStatus(&kept)
 	if err != nil {
 		return nil
 	}

@@ -60,8 +60,8 @@ func DaemonPID(dataDir string) int {
 	if err != nil {
 		return 0
 	}
-	defer lock.Close()                                                //nolint:errcheck // nothing was written
-	if unix.Flock(int(lock.Fd()), unix.LOCK_SH|unix.LOCK_NB) == nil { //nolint:gosec // a descriptor fits an int
+	defer lock.Close() //nolint:errcheck // nothing was written
+	if unix.Flock(int(lock.Fd()), unix.LOCK_SH|unix.LOCK_NB) == nil {
 		return 0
 	}
 	info, err := lock.Stat()

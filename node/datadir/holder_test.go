@@ -8,7 +8,7 @@ import (
 
 func TestListens(t *testing.T) {
 	for _, address := range []string{"127.0.0.1:0", "[::]:0"} {
-		l, err := net.Listen("tcp", address) //nolint:noctx // binding a socket does not block
+		l, err := net.Listen("tcp", address)
 		if err != nil {
 			t.Fatal(err)
 		}

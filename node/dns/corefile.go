@@ -91,7 +91,7 @@ func rewrite(corefile string, custom map[string]string, env environment) (out st
 	return b.String(), notes, nil
 }
 
-var customImport = regexp.MustCompile(`(?m)^[ \t]*import[ \t]+(?:[^\s"#{}]*/)?\*\.(override|server)[ \t]*$`) //nolint:gochecknoglobals // a compiled pattern, never changed
+var customImport = regexp.MustCompile(`(?m)^[ \t]*import[ \t]+(?:[^\s"#{}]*/)?\*\.(override|server)[ \t]*$`)
 
 // includeCustom replaces the lines "import …*.override" and "import …*.server"
 // by the entries of coredns-custom with that ending, in the order of their

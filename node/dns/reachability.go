@@ -139,7 +139,7 @@ func directives() []string {
 
 // filterPlugin is the plugin's entry in CoreDNS's registry. It must be global, because the registry
 // is, and builds plugins only from the text of a Corefile.
-var filterPlugin struct { //nolint:gochecknoglobals // see above
+var filterPlugin struct {
 	once      sync.Once
 	err       error
 	suspicion atomic.Pointer[func(netip.Addr) int]

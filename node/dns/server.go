@@ -17,7 +17,9 @@ import (
 	"k8s.io/client-go/informers"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/tools/cache"
-	"k8s.io/client-go/tools/clientcmd"
+
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/sched/kube"
 )
 
 const (
@@ -42,13 +44,9 @@ func New(cfg Config) (*Server, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("check DNS settings: %w", err)
 	}
-	rest, err := clientcmd.BuildConfigFromFlags("", cfg.Kubeconfig)
+	client, err := kube.Client(cfg.Kubeconfig)
 	if err != nil {
-		return nil, fmt.Errorf("read DNS kubeconfig: %w", err)
-	}
-	client, err := kubernetes.NewForConfig(rest)
-	if err != nil {
-		return nil, fmt.Errorf("build DNS client: %w", err)
+		return nil, err
 	}
 	return &Server{cfg: cfg, client: client, port: port, relays: relays{}}, nil
 }
@@ -57,7 +55,7 @@ func New(cfg Config) (*Server, error) {
 // nil. It is called once, when queries are answered and this server is an endpoint of the Service.
 // If the server cannot start, Run retries and reports each error to [Config.Idle].
 func (s *Server) Run(ctx context.Context, ready func()) (err error) {
-	trigger := make(chan struct{}, 1)
+	trigger := wake.New()
 	source, err := s.watchConfig(trigger)
 	if err != nil {
 		return err
@@ -88,7 +86,7 @@ func (s *Server) Run(ctx context.Context, ready func()) (err error) {
 		case <-ctx.Done():
 			return nil
 		case <-trigger:
-			if !pause(ctx, settle) {
+			if !wake.Sleep(ctx, settle) {
 				return nil
 			}
 		case <-ticker.C:
@@ -238,7 +236,7 @@ func (s *Server) publish(ctx context.Context) bool {
 			s.cfg.Log.Warn("cannot register the DNS server with its Service, retrying", "err", err)
 			logged = err.Error()
 		}
-		if !pause(ctx, retryPublish) {
+		if !wake.Sleep(ctx, retryPublish) {
 			return false
 		}
 	}
@@ -265,17 +263,6 @@ func (s *Server) writeSlices(ctx context.Context) error {
 	return nil
 }
 
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-timer.C:
-		return true
-	}
-}
-
 // configSource is the user's configuration from the API. Except for the informers, only Run's
 // goroutine uses it.
 type configSource struct {
@@ -285,13 +272,8 @@ type configSource struct {
 	refused   string // the configuration that failed, so that it is tried and logged once
 }
 
-func (s *Server) watchConfig(trigger chan<- struct{}) (*configSource, error) {
-	poke := func() {
-		select {
-		case trigger <- struct{}{}:
-		default: // a signal is already pending
-		}
-	}
+func (s *Server) watchConfig(trigger wake.Signal) (*configSource, error) {
+	poke := trigger.Fire
 	source := &configSource{}
 	for _, name := range []string{configName, customName} {
 		factory := informers.NewSharedInformerFactoryWithOptions(s.client, 0, informers.WithNamespace(namespace),
@@ -299,9 +281,7 @@ func (s *Server) watchConfig(trigger chan<- struct{}) (*configSource, error) {
 				o.FieldSelector = fields.OneTermEqualSelector(metav1.ObjectNameField, name).String()
 			}))
 		informer := factory.Core().V1().ConfigMaps().Informer()
-		_, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
-			AddFunc: func(any) { poke() }, UpdateFunc: func(_, _ any) { poke() }, DeleteFunc: func(any) { poke() },
-		})
+		_, err := informer.AddEventHandler(kube.OnChange(poke))
 		if err != nil {
 			return nil, fmt.Errorf("watch ConfigMap %s: %w", name, err)
 		}

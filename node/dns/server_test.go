@@ -22,8 +22,8 @@ import (
 // at each attempt, and starts once the port is free.
 func TestServerWaitsForItsPort(t *testing.T) {
 	for what, take := range map[string]func(port string) (io.Closer, error){
-		"TCP":                  func(port string) (io.Closer, error) { return stdnet.Listen("tcp", "127.0.0.1:"+port) }, //nolint:noctx // returns at once
-		"UDP on all addresses": func(port string) (io.Closer, error) { return stdnet.ListenPacket("udp", ":"+port) },    //nolint:noctx // returns at once
+		"TCP":                  func(port string) (io.Closer, error) { return stdnet.Listen("tcp", "127.0.0.1:"+port) },
+		"UDP on all addresses": func(port string) (io.Closer, error) { return stdnet.ListenPacket("udp", ":"+port) },
 	} {
 		t.Run(what, func(t *testing.T) {
 			addr := loopback.Addr(t)

@@ -64,7 +64,7 @@ func openRaw(v6 bool, port uint16) (*net.IPConn, error) {
 	raw, err := conn.SyscallConn()
 	if err == nil {
 		var failed error
-		err = raw.Control(func(fd uintptr) { failed = configureRaw(int(fd), v6, port) }) //nolint:gosec // a descriptor fits an int
+		err = raw.Control(func(fd uintptr) { failed = configureRaw(int(fd), v6, port) })
 		err = errors.Join(err, failed)
 	}
 	if err != nil {
@@ -123,7 +123,7 @@ func serveRaw(conn *net.IPConn, v6 bool, port uint16, answer func([]byte, netip.
 		out := make([]byte, udpHeader, udpHeader+len(reply))
 		binary.BigEndian.PutUint16(out, port)
 		copy(out[2:4], udp)
-		binary.BigEndian.PutUint16(out[4:], uint16(cap(out)))          //nolint:gosec // at most ping.MaxSize
+		binary.BigEndian.PutUint16(out[4:], uint16(cap(out)))
 		_, _, _ = conn.WriteMsgIP(append(out, reply...), source, peer) // like packet loss
 	}
 }

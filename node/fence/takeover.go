@@ -31,7 +31,7 @@ func lockLength(program string) (int64, error) {
 	if err := unix.Stat(program, &s); err != nil {
 		return 0, &os.PathError{Op: "stat", Path: program, Err: err}
 	}
-	return int64(s.Ino%(1<<62)) + 1, nil //nolint:gosec // bounded
+	return int64(s.Ino%(1<<62)) + 1, nil
 }
 
 // heldLock returns the length of the fence's lock, and whether there is one.

@@ -69,7 +69,7 @@ func (d *Dialer) handshake(ctx context.Context, raw net.Conn) (*Grant, error) {
 		MinVersion: tls.VersionTLS13, NextProtos: []string{Protocol},
 		// Only the token's pin identifies the CA, and member certificates carry names instead of
 		// addresses. VerifyConnection does the verification.
-		InsecureSkipVerify: true, //nolint:gosec // see VerifyConnection
+		InsecureSkipVerify: true,
 		VerifyConnection:   func(s tls.ConnectionState) error { return verifyMember(s.PeerCertificates, d.Token.Pin) },
 	})
 	if err := conn.HandshakeContext(ctx); err != nil {

@@ -106,7 +106,7 @@ func writeMessage(w io.Writer, v any) error {
 	if err != nil {
 		return fmt.Errorf("encode message: %w", err)
 	}
-	frame := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(data)), uint32(len(data))) //nolint:gosec // a few keys
+	frame := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(data)), uint32(len(data)))
 	if _, err := w.Write(append(frame, data...)); err != nil {
 		return fmt.Errorf("send message: %w", err)
 	}
@@ -122,7 +122,7 @@ func readMessage(r io.Reader, limit int, v any) error {
 		return fmt.Errorf("read message: %w", err)
 	}
 	n := binary.BigEndian.Uint32(length[:])
-	if n > uint32(limit) { //nolint:gosec // a small constant
+	if n > uint32(limit) {
 		return errTooLong
 	}
 	data := make([]byte, n)

@@ -240,7 +240,7 @@ func freeNumber(name string, all []gossip.MemberRecord) (crdt.NodeNumber, error)
 	hash.Write([]byte(name))
 	start := hash.Sum32() % choices
 	for i := range choices {
-		number := firstNumber + 1 + crdt.NodeNumber((start+i)%choices) //nolint:gosec // below 1<<16
+		number := firstNumber + 1 + crdt.NodeNumber((start+i)%choices)
 		if !taken[number] {
 			return number, nil
 		}

@@ -74,7 +74,7 @@ func TestCgroupChecks(t *testing.T) {
 
 func TestPortCheck(t *testing.T) {
 	taken := loopback.Addr(t)
-	l, err := net.Listen("tcp", taken.String()) //nolint:noctx // a test
+	l, err := net.Listen("tcp", taken.String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,7 +191,7 @@ func TestSeveredClient(t *testing.T) {
 	var severed atomic.Bool
 	client := &http.Client{Transport: severable{next: http.DefaultTransport, severed: &severed}}
 	get := func() error {
-		resp, err := client.Post(server.URL, "text/plain", io.NopCloser(strings.NewReader("x"))) //nolint:noctx // a test
+		resp, err := client.Post(server.URL, "text/plain", io.NopCloser(strings.NewReader("x")))
 		if err == nil {
 			_ = resp.Body.Close()
 		}

@@ -53,7 +53,7 @@ var rootFiles = []string{
 // Serves reports whether any kubelet runs on this machine. There can be only one, and the usual
 // directories belong to it.
 func (c *Config) Serves() bool {
-	listener, err := net.Listen("tcp", c.Listen.String()) //nolint:noctx // it does not block
+	listener, err := net.Listen("tcp", c.Listen.String())
 	if err == nil {
 		_ = listener.Close()
 	}
@@ -102,7 +102,7 @@ func removeCgroup(ctx context.Context, dir string) error {
 	defer cancel()
 	if slice := filepath.Base(dir); strings.HasSuffix(slice, ".slice") {
 		// systemd manages the slice, and forgets it only when it is stopped.
-		if out, err := exec.CommandContext(ctx, "systemctl", "stop", slice).CombinedOutput(); err != nil { //nolint:gosec // one of two names
+		if out, err := exec.CommandContext(ctx, "systemctl", "stop", slice).CombinedOutput(); err != nil {
 			return fmt.Errorf("stop %s: %w: %s", slice, err, strings.TrimSpace(string(out)))
 		}
 	}

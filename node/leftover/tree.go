@@ -80,7 +80,7 @@ func emptyOpen(dir *os.File, ours func(name string) bool) error {
 // directory may be replaced by a link or a mount at any moment. removeIn therefore works with
 // descriptors instead of paths, and lets the kernel refuse to enter mounts.
 func removeIn(dir *os.File, name string) error {
-	at, path := int(dir.Fd()), filepath.Join(dir.Name(), name) //nolint:gosec // a descriptor fits an int
+	at, path := int(dir.Fd()), filepath.Join(dir.Name(), name)
 	fail := func(err error) error {
 		switch {
 		case err == nil, errors.Is(err, unix.ENOENT):

@@ -20,12 +20,13 @@ import (
 	"k8s.io/client-go/kubernetes"
 	listers "k8s.io/client-go/listers/core/v1"
 	"k8s.io/client-go/tools/cache"
-	"k8s.io/client-go/tools/clientcmd"
 	cloudproviderapi "k8s.io/cloud-provider/api"
 
+	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/net/firewall"
 	"github.com/mootkube/moot/node/net/host"
 	"github.com/mootkube/moot/node/net/wireguard"
+	"github.com/mootkube/moot/sched/kube"
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
@@ -65,15 +66,9 @@ func New(cfg Config) (*Agent, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("check network settings: %w", err)
 	}
-	rest, err := clientcmd.BuildConfigFromFlags("", cfg.Kubeconfig)
+	client, err := kube.Client(cfg.Kubeconfig)
 	if err != nil {
-		return nil, fmt.Errorf("read network kubeconfig: %w", err)
-	}
-	rest.ContentType = "application/vnd.kubernetes.protobuf"
-	rest.AcceptContentTypes = rest.ContentType + ",application/json"
-	client, err := kubernetes.NewForConfig(rest)
-	if err != nil {
-		return nil, fmt.Errorf("build network client: %w", err)
+		return nil, err
 	}
 	a := &Agent{cfg: cfg, client: client, moving: true, lastPaths: map[netip.Addr]nodePath{}}
 	a.encryptor = newEncryptor(&a.cfg)
@@ -84,13 +79,8 @@ func New(cfg Config) (*Agent, error) {
 // when the node has a pod network and the CNI plugin is configured, and again when the network
 // changes. The host's configuration stays when Run returns, because pods keep running.
 func (a *Agent) Run(ctx context.Context, ready func(Network)) error {
-	trigger := make(chan struct{}, 1)
-	poke := func() {
-		select {
-		case trigger <- struct{}{}:
-		default: // the pending sync will see this change too
-		}
-	}
+	trigger := wake.New()
+	poke := trigger.Fire
 	factory := informers.NewSharedInformerFactoryWithOptions(a.client, 0, informers.WithTransform(trimNode))
 	nodes := factory.Core().V1().Nodes()
 	if _, err := nodes.Informer().AddEventHandler(cache.ResourceEventHandlerFuncs{

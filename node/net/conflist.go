@@ -25,7 +25,7 @@ const (
 )
 
 // conflist is a CNI network configuration list with the one plugin "moot",
-// whose own documentation is in cmd/moot-shim/cni.
+// whose own documentation is in node/shim/cni.
 type conflist struct {
 	CNIVersion string   `json:"cniVersion"`
 	Name       string   `json:"name"`

@@ -62,7 +62,7 @@ func firewalls() map[string]string {
 func load(t *testing.T, rules string) {
 	t.Helper()
 	for _, program := range []string{"iptables-nft", "iptables-legacy"} {
-		if strings.Contains(rules, program) && exec.CommandContext(t.Context(), program, "-S").Run() != nil { //nolint:gosec // one of two fixed names
+		if strings.Contains(rules, program) && exec.CommandContext(t.Context(), program, "-S").Run() != nil {
 			t.Skipf("%s is not available", program)
 		}
 	}

@@ -69,7 +69,7 @@ func syncOverlayFilter(members []netip.Addr, port int) error {
 			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: filterRegister},
 			&expr.Cmp{Op: expr.CmpOpEq, Register: filterRegister, Data: []byte{unix.IPPROTO_UDP}},
 			&expr.Payload{DestRegister: filterRegister, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: filterRegister, Data: binaryutil.BigEndian.PutUint16(uint16(port))}, //nolint:gosec // Validate bounds the port
+			&expr.Cmp{Op: expr.CmpOpEq, Register: filterRegister, Data: binaryutil.BigEndian.PutUint16(uint16(port))},
 			&expr.Payload{DestRegister: filterRegister, Base: expr.PayloadBaseNetworkHeader, Offset: f.offset, Len: f.key.Bytes},
 			&expr.Lookup{SourceRegister: filterRegister, SetName: set.Name, SetID: set.ID, Invert: true},
 			&expr.Counter{},

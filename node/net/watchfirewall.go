@@ -69,7 +69,7 @@ func subscribeFirewall() (*nl.NetlinkSocket, error) {
 		{Code: unix.BPF_RET | unix.BPF_K},
 	}
 	err = unix.SetsockoptSockFprog(socket.GetFd(), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
-		&unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}) //nolint:gosec // five
+		&unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]})
 	if err != nil {
 		socket.Close()
 		return nil, fmt.Errorf("filter messages of nftables: %w", os.NewSyscallError("setsockopt", err))

@@ -26,14 +26,13 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	coreinformers "k8s.io/client-go/informers/core/v1"
 	"k8s.io/client-go/kubernetes"
-	"k8s.io/client-go/kubernetes/scheme"
-	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/client-go/tools/record"
 
 	"github.com/mootkube/moot/gossip/primary"
 	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/fence"
+	"github.com/mootkube/moot/sched/kube"
 	"github.com/mootkube/moot/sched/partition"
 )
 
@@ -124,10 +123,7 @@ func (p *Pods) cached(identity, uid string) *corev1.Pod {
 
 // Run works until ctx ends. It calls ready when the fence knows all running pods.
 func (p *Pods) Run(ctx context.Context, ready func()) error {
-	events := record.NewBroadcaster(record.WithContext(ctx))
-	defer events.Shutdown()
-	events.StartRecordingToSink(&typedcorev1.EventSinkImpl{Interface: p.cfg.Client.CoreV1().Events("")})
-	p.events = events.NewRecorder(scheme.Scheme, corev1.EventSource{Component: "moot", Host: p.cfg.Node})
+	p.events = kube.Recorder(ctx, p.cfg.Client, "moot", p.cfg.Node)
 	var group sync.WaitGroup
 	defer group.Wait()
 	group.Go(func() { p.informer.RunWithContext(ctx) })

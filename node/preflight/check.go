@@ -216,7 +216,7 @@ func checkDataDir(cfg config.Config) Finding {
 		f.Severity, f.Detail, f.Hint = Fail, fmt.Sprintf("look at %s: %v", dir, err), "choose another --data-dir"
 		return f
 	}
-	free := fs.Bavail * uint64(fs.Bsize) //nolint:gosec // a block size is positive
+	free := fs.Bavail * uint64(fs.Bsize)
 	f.Detail = fmt.Sprintf("%s, %d MiB free", cfg.DataDir, free>>20)
 	switch {
 	case fs.Flags&unix.ST_RDONLY != 0:

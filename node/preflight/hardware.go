@@ -31,8 +31,8 @@ func MemoryBytes() uint64 {
 	if unix.Sysinfo(&info) != nil {
 		return 0
 	}
-	groups, _ := os.ReadFile("/proc/self/cgroup")      // without it there is no limit to find
-	total := uint64(info.Totalram) * uint64(info.Unit) //nolint:unconvert // not 64 bits on every architecture
+	groups, _ := os.ReadFile("/proc/self/cgroup") // without it there is no limit to find
+	total := uint64(info.Totalram) * uint64(info.Unit)
 	return limitByCgroup(total, "/sys/fs/cgroup", string(groups))
 }
 

@@ -20,7 +20,7 @@ func checkEncryptionPort(cfg config.Config) Finding {
 	if _, err := net.InterfaceByName(mootnet.WireGuardLink); err == nil || !cfg.Encrypts() {
 		return f
 	}
-	l, err := net.ListenPacket("udp", fmt.Sprintf(":%d", cfg.EncryptionPort)) //nolint:noctx // binding a socket does not block
+	l, err := net.ListenPacket("udp", fmt.Sprintf(":%d", cfg.EncryptionPort))
 	if err != nil {
 		f.Severity, f.Detail, f.Hint = Warn, err.Error(), "packets between pods of different nodes are not encrypted; choose --encryption-port"
 		return f
@@ -57,7 +57,7 @@ func checkKubeletPort(cfg config.Config) Finding {
 }
 
 func checkPort(cfg config.Config, name string, port int, hint string) Finding {
-	l, err := net.Listen("tcp", fmt.Sprintf(":%d", port)) //nolint:noctx // binding a socket does not block
+	l, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
 	if err != nil {
 		if pid := datadir.DaemonPID(cfg.DataDir); pid != 0 && datadir.Listens(pid, port) {
 			return Finding{Name: name, Severity: OK, Detail: fmt.Sprintf("%d is in use by this node's daemon, process %d", port, pid)}

@@ -22,7 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/mootkube/moot/cmd/moot-shim/helper"
+	"github.com/mootkube/moot/node/shim"
 )
 
 // These tests need root, runc and the built helper binaries. Each node test runs in separate

@@ -24,7 +24,7 @@ func (s *stopper) preStop(ctx context.Context, pod *corev1.Pod, spec *corev1.Con
 	}
 	client := &http.Client{
 		Timeout: left, CheckRedirect: httpprobe.RedirectChecker(false),
-		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}, //nolint:gosec // the kubelet does not verify hooks either
+		Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}},
 	}
 	target := hookTarget{runtime: s.runtime, ip: pod.Status.PodIP}
 	runner := lifecycle.NewHandlerRunner(client, target, target, nil)

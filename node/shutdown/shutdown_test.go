@@ -27,7 +27,7 @@ func TestBegun(t *testing.T) {
 		dir := t.TempDir()
 		t.Setenv("PATH", dir)
 		if script != "" {
-			if err := os.WriteFile(filepath.Join(dir, "systemctl"), []byte("#!/bin/sh\n"+script), 0o700); err != nil { //nolint:gosec // a program
+			if err := os.WriteFile(filepath.Join(dir, "systemctl"), []byte("#!/bin/sh\n"+script), 0o700); err != nil {
 				t.Fatal(err)
 			}
 		}

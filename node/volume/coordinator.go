@@ -21,6 +21,8 @@ import (
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/client-go/tools/record"
 	"sigs.k8s.io/sig-storage-lib-external-provisioner/v13/util"
+
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 const (
@@ -51,7 +53,7 @@ type coordinator struct {
 	log     *slog.Logger
 	events  record.EventRecorder
 	now     func() time.Time
-	changed chan struct{} // holds one entry after a change
+	changed wake.Signal // holds one entry after a change
 
 	nodes   corelisters.NodeLister
 	claims  corelisters.PersistentVolumeClaimLister
@@ -65,18 +67,13 @@ type coordinator struct {
 
 func newCoordinator(cfg Config, client kubernetes.Interface, shared informers.SharedInformerFactory, events record.EventRecorder) (*coordinator, error) {
 	c := &coordinator{
-		node: cfg.NodeName, client: client, log: cfg.Log, events: events, now: time.Now, changed: make(chan struct{}, 1),
+		node: cfg.NodeName, client: client, log: cfg.Log, events: events, now: time.Now, changed: wake.New(),
 		nodes:   shared.Core().V1().Nodes().Lister(),
 		claims:  shared.Core().V1().PersistentVolumeClaims().Lister(),
 		volumes: shared.Core().V1().PersistentVolumes().Lister(),
 		classes: shared.Storage().V1().StorageClasses().Lister(),
 	}
-	wake := func() {
-		select {
-		case c.changed <- struct{}{}:
-		default:
-		}
-	}
+	wake := c.changed.Fire
 	_, err := shared.Core().V1().PersistentVolumeClaims().Informer().AddEventHandler(cache.ResourceEventHandlerFuncs{
 		AddFunc: func(any) { wake() }, UpdateFunc: func(any, any) { wake() },
 	})

@@ -13,13 +13,11 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/client-go/informers"
 	"k8s.io/client-go/kubernetes"
-	"k8s.io/client-go/kubernetes/scheme"
-	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/tools/cache"
-	"k8s.io/client-go/tools/clientcmd"
-	"k8s.io/client-go/tools/record"
 	"k8s.io/client-go/util/workqueue"
 	"sigs.k8s.io/sig-storage-lib-external-provisioner/v13/controller"
+
+	"github.com/mootkube/moot/sched/kube"
 )
 
 // Name is how StorageClasses name the provisioner.
@@ -36,13 +34,9 @@ func New(cfg Config) (*Provisioner, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("check volume settings: %w", err)
 	}
-	rest, err := clientcmd.BuildConfigFromFlags("", cfg.Kubeconfig)
+	client, err := kube.Client(cfg.Kubeconfig)
 	if err != nil {
-		return nil, fmt.Errorf("read volume kubeconfig: %w", err)
-	}
-	client, err := kubernetes.NewForConfig(rest)
-	if err != nil {
-		return nil, fmt.Errorf("build volume client: %w", err)
+		return nil, err
 	}
 	return &Provisioner{cfg: cfg, client: client}, nil
 }
@@ -72,9 +66,7 @@ func (p *Provisioner) Run(ctx context.Context) error {
 	if _, err := volumes.AddEventHandler(cache.ResourceEventHandlerFuncs{DeleteFunc: func(obj any) { p.deleted(ctx, obj) }}); err != nil {
 		return fmt.Errorf("watch volumes: %w", err)
 	}
-	events := record.NewBroadcaster(record.WithContext(ctx))
-	events.StartRecordingToSink(&corev1client.EventSinkImpl{Interface: p.client.CoreV1().Events("")})
-	recorder := events.NewRecorder(scheme.Scheme, corev1.EventSource{Component: Name, Host: p.cfg.NodeName})
+	recorder := kube.Recorder(ctx, p.client, Name, p.cfg.NodeName)
 	coord, err := newCoordinator(p.cfg, p.client, shared, recorder)
 	if err != nil {
 		return fmt.Errorf("watch claims: %w", err)

@@ -81,8 +81,8 @@ func (c *Client) Read(ctx context.Context) (string, primary.Record, error) {
 	return m.ID, m.Record, nil
 }
 
-// Replace stores next if the witness has this ID and its record is still of term seen.
-func (c *Client) Replace(ctx context.Context, id string, seen primary.Term, next primary.Record) error {
+// Replace stores next if the witness has this ID and its record is still of ballot seen.
+func (c *Client) Replace(ctx context.Context, id string, seen primary.Ballot, next primary.Record) error {
 	body, err := json.Marshal(message{ID: id, Seen: seen, Record: next})
 	if err == nil {
 		_, err = c.call(ctx, http.MethodPut, body)

@@ -77,13 +77,13 @@ func TestWrongToken(t *testing.T) {
 	must(t, err)
 	_, _, err = wrong.Read(t.Context())
 	wantError(t, err, "different tokens")
-	wantError(t, wrong.Replace(t.Context(), id, none.Term, record(1, "a")), "different tokens")
+	wantError(t, wrong.Replace(t.Context(), id, none.Ballot, record(1, "a")), "different tokens")
 
 	// The server also checks, and does not rely on the client to close the connection.
 	for _, certificates := range [][]tls.Certificate{wrong.transport.TLSClientConfig.Certificates, nil} {
 		other := s.client(t, "c")
 		other.transport.TLSClientConfig.Certificates = certificates
-		if other.Replace(t.Context(), id, none.Term, record(1, "a")) == nil {
+		if other.Replace(t.Context(), id, none.Ballot, record(1, "a")) == nil {
 			t.Errorf("accepted a caller with %d wrong certificates", len(certificates))
 		}
 	}

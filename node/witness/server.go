@@ -47,7 +47,7 @@ type stored struct {
 
 type message struct {
 	ID     string         `json:"id"`
-	Seen   primary.Term   `json:"seen,omitzero"`
+	Seen   primary.Ballot `json:"seen,omitzero"`
 	Record primary.Record `json:"record"`
 }
 
@@ -192,7 +192,7 @@ func (s *Server) replace(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "it has lost its data or is another one", http.StatusConflict)
 		return
 	}
-	if have := next.Records[cluster]; m.Seen != have.Term || !m.Record.Newer(have) {
+	if have := next.Records[cluster]; m.Seen != have.Ballot || !m.Record.Newer(have) {
 		http.Error(w, "its record has changed", http.StatusConflict)
 		return
 	}

@@ -41,7 +41,7 @@ func wantError(t *testing.T, err error, text string) {
 func record(number uint64, leader string) primary.Record {
 	member := primary.Member{Name: leader, ID: leader, StopsWithin: 1}
 	return primary.Record{
-		Term:       primary.Term{Number: number, Leader: leader},
+		Ballot:     primary.Ballot{Number: number, Leader: leader},
 		Components: []primary.Component{{Members: []primary.Member{member}, Witness: "w"}},
 		Parked:     []primary.Parked{{Member: member, Identities: []string{"default/db-0"}}},
 	}
@@ -114,23 +114,23 @@ func TestReplace(t *testing.T) {
 	have := record(5, "b")
 	for _, c := range []struct {
 		name, idSuffix string
-		seen           primary.Term
+		seen           primary.Ballot
 		next           primary.Record
 		refusal        string
 	}{
-		{"a later term", "", have.Term, record(6, "a"), ""},
-		{"the same term, formed", "", have.Term, have.Form(), ""},
-		{"the same record", "", have.Term, have, "has changed"},
-		{"an earlier term", "", have.Term, record(4, "c"), "has changed"},
-		{"saw nothing", "", none.Term, record(6, "a"), "has changed"},
-		{"saw another leader", "", record(5, "a").Term, record(6, "a"), "has changed"},
-		{"another witness", "x", have.Term, record(6, "a"), "is another one"},
-		{"no members", "", have.Term, primary.Record{Term: record(6, "a").Term}, "no members"},
+		{"a later ballot", "", have.Ballot, record(6, "a"), ""},
+		{"the same ballot, formed", "", have.Ballot, have.Form(), ""},
+		{"the same record", "", have.Ballot, have, "has changed"},
+		{"an earlier ballot", "", have.Ballot, record(4, "c"), "has changed"},
+		{"saw nothing", "", none.Ballot, record(6, "a"), "has changed"},
+		{"saw another leader", "", record(5, "a").Ballot, record(6, "a"), "has changed"},
+		{"another witness", "x", have.Ballot, record(6, "a"), "is another one"},
+		{"no members", "", have.Ballot, primary.Record{Ballot: record(6, "a").Ballot}, "no members"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			client := start(t, t.TempDir()).client(t, "c")
 			id := wantRecord(t, client, none)
-			must(t, client.Replace(t.Context(), id, none.Term, have))
+			must(t, client.Replace(t.Context(), id, none.Ballot, have))
 			if err := client.Replace(t.Context(), id+c.idSuffix, c.seen, c.next); c.refusal == "" {
 				must(t, err)
 				wantRecord(t, client, c.next)
@@ -151,8 +151,8 @@ func TestOneOfRacingCallersWins(t *testing.T) {
 		var group sync.WaitGroup
 		for i := range callers {
 			group.Go(func() {
-				next := record(have.Term.Number+1, fmt.Sprint(i))
-				if err := client.Replace(t.Context(), id, have.Term, next); err != nil {
+				next := record(have.Ballot.Number+1, fmt.Sprint(i))
+				if err := client.Replace(t.Context(), id, have.Ballot, next); err != nil {
 					wantError(t, err, "has changed")
 				} else {
 					winners <- next
@@ -174,7 +174,7 @@ func TestRestartKeepsEverything(t *testing.T) {
 	for _, name := range clusters {
 		client := first.client(t, name)
 		id = wantRecord(t, client, none)
-		must(t, client.Replace(t.Context(), id, none.Term, record(1, name)))
+		must(t, client.Replace(t.Context(), id, none.Ballot, record(1, name)))
 	}
 	first.stop()
 	second := start(t, dir)
@@ -195,10 +195,10 @@ func TestLostDirectoryGivesANewID(t *testing.T) {
 	first := start(t, dir)
 	client := first.client(t, "c")
 	id := wantRecord(t, client, none)
-	must(t, client.Replace(t.Context(), id, none.Term, record(1, "a")))
+	must(t, client.Replace(t.Context(), id, none.Ballot, record(1, "a")))
 	must(t, os.RemoveAll(dir))
 	// What is not on disk is neither confirmed nor served.
-	wantError(t, client.Replace(t.Context(), id, record(1, "a").Term, record(2, "a")), "store the witness's records")
+	wantError(t, client.Replace(t.Context(), id, record(1, "a").Ballot, record(2, "a")), "store the witness's records")
 	wantRecord(t, client, record(1, "a"))
 	first.stop()
 
@@ -206,7 +206,7 @@ func TestLostDirectoryGivesANewID(t *testing.T) {
 	if wantRecord(t, client, none) == id {
 		t.Error("the ID is the same")
 	}
-	wantError(t, client.Replace(t.Context(), id, none.Term, record(2, "b")), "lost its data")
+	wantError(t, client.Replace(t.Context(), id, none.Ballot, record(2, "b")), "lost its data")
 }
 
 func TestDamagedFile(t *testing.T) {
@@ -252,16 +252,16 @@ func TestLimitOfClusters(t *testing.T) {
 	s.mu.Unlock()
 	extra := s.client(t, "extra")
 	id := wantRecord(t, extra, none)
-	wantError(t, extra.Replace(t.Context(), id, none.Term, record(1, "a")), "limit")
+	wantError(t, extra.Replace(t.Context(), id, none.Ballot, record(1, "a")), "limit")
 	wantRecord(t, extra, none)
-	must(t, s.client(t, "0").Replace(t.Context(), id, record(1, "a").Term, record(2, "a")))
+	must(t, s.client(t, "0").Replace(t.Context(), id, record(1, "a").Ballot, record(2, "a")))
 }
 
 func TestBadClusterNames(t *testing.T) {
 	s := start(t, t.TempDir())
 	for _, name := range []string{"\xff", strings.Repeat("x", maxName+1)} {
 		client := s.client(t, name)
-		wantError(t, client.Replace(t.Context(), wantRecord(t, client, none), none.Term, record(1, "a")), "name of a cluster")
+		wantError(t, client.Replace(t.Context(), wantRecord(t, client, none), none.Ballot, record(1, "a")), "name of a cluster")
 	}
 }
 
@@ -291,7 +291,7 @@ func TestGarbageChangesNothing(t *testing.T) {
 // restart.
 func FuzzReplace(f *testing.F) {
 	have := record(1, "a")
-	f.Add(encode(f, message{ID: "w", Seen: have.Term, Record: record(2, "b")}))
+	f.Add(encode(f, message{ID: "w", Seen: have.Ballot, Record: record(2, "b")}))
 	f.Add(encode(f, message{ID: "w", Record: record(2, "b")}))
 	f.Add([]byte(`{"id":"w","record":{"components":[null]}}`))
 	file := filepath.Join(f.TempDir(), "witness.json")

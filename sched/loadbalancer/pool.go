@@ -178,7 +178,7 @@ func (p *Pool) pick(id types.UID, family corev1.IPFamily, used func(netip.Addr) 
 		for ; at >= sizes[i]; i++ {
 			at -= sizes[i]
 		}
-		ip, err := utilnet.GetIndexedIP(netipx.PrefixIPNet(networks[i]), int(at)) //nolint:gosec // below 1<<largest
+		ip, err := utilnet.GetIndexedIP(netipx.PrefixIPNet(networks[i]), int(at))
 		if err != nil {
 			continue // not below the network's size
 		}

@@ -104,7 +104,7 @@ func parse(args []string) (settings, error) {
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.StringVar(&s.dir, "dir", "", "directory for the clusters (default a temporary one)")
 	flags.StringVar(&s.moot, "moot", "bin", "directory with moot")
-	flags.StringVar(&s.tools, "tools", "bin", "directory with testbed-web, and with upstream's binaries; see docs/bench")
+	flags.StringVar(&s.tools, "tools", "bin", "directory with testbed-web, and with upstream's binaries; see testbed/bench/report")
 	flags.StringVar(&s.sides, "sides", "moot,upstream", "what to measure")
 	flags.IntVar(&s.rounds, "rounds", 3, "rounds of each side")
 	flags.IntVar(&s.nodes, "nodes", 1, "nodes of Moot's cluster; the first is measured, and is the leader with -skip restart,reboot")

@@ -86,7 +86,7 @@ func systems() []system {
 	}}
 }
 
-// upstream runs Kubernetes as separate processes, started by the binary from docs/bench.
+// upstream runs Kubernetes as separate processes, started by the binary from testbed/bench/report.
 func upstream(nodes int) func(*testbed.Config) {
 	return func(cfg *testbed.Config) {
 		var members []string

@@ -34,7 +34,7 @@ func ids(command uintptr) (map[string]bool, error) {
 	set := map[string]bool{}
 	var attr struct{ start, next, flags uint32 } // as in union bpf_attr
 	for {
-		_, _, errno := unix.Syscall(unix.SYS_BPF, command, uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr)) //nolint:gosec // the system call takes a pointer
+		_, _, errno := unix.Syscall(unix.SYS_BPF, command, uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr))
 		runtime.KeepAlive(&attr)
 		if errors.Is(errno, unix.ENOENT) {
 			return set, nil

@@ -22,7 +22,7 @@ const first, last = 12000, 29999
 func Addr(t testing.TB) netip.AddrPort {
 	t.Helper()
 	for number := first; number <= last; number++ {
-		claim, err := net.Listen("unix", fmt.Sprintf("@moot-test-port-%d", number)) //nolint:noctx // returns at once
+		claim, err := net.Listen("unix", fmt.Sprintf("@moot-test-port-%d", number))
 		if err != nil {
 			continue // another test's
 		}
@@ -40,12 +40,12 @@ func Addr(t testing.TB) netip.AddrPort {
 
 // listens reports whether the port is in use, on that address or the wildcard address.
 func listens(addr netip.AddrPort) bool {
-	tcp, err := net.Listen("tcp", fmt.Sprintf(":%d", addr.Port())) //nolint:noctx // returns at once
+	tcp, err := net.Listen("tcp", fmt.Sprintf(":%d", addr.Port()))
 	if err != nil {
 		return true
 	}
 	_ = tcp.Close()
-	udp, err := net.ListenPacket("udp", fmt.Sprintf(":%d", addr.Port())) //nolint:noctx // returns at once
+	udp, err := net.ListenPacket("udp", fmt.Sprintf(":%d", addr.Port()))
 	if err != nil {
 		return true
 	}

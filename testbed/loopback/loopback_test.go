@@ -23,8 +23,8 @@ func TestAddr(t *testing.T) {
 
 func TestAddrLeavesOutWhatIsListenedOn(t *testing.T) {
 	for network, listen := range map[string]func(addr string) (io.Closer, error){
-		"tcp": func(addr string) (io.Closer, error) { return net.Listen("tcp", addr) },       //nolint:noctx // returns at once
-		"udp": func(addr string) (io.Closer, error) { return net.ListenPacket("udp", addr) }, //nolint:noctx // returns at once
+		"tcp": func(addr string) (io.Closer, error) { return net.Listen("tcp", addr) },
+		"udp": func(addr string) (io.Closer, error) { return net.ListenPacket("udp", addr) },
 	} {
 		var freed netip.AddrPort
 		t.Run("claimed by nobody", func(t *testing.T) { freed = loopback.Addr(t) })

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/mootkube/moot/cmd/dashboard"
+	"github.com/mootkube/moot/node/dashboard"
 	"github.com/mootkube/moot/testbed"
 	"github.com/mootkube/moot/testbed/scenario"
 )

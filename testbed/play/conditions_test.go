@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mootkube/moot/cmd/dashboard"
+	"github.com/mootkube/moot/node/dashboard"
 )
 
 func view(name, leader, digest string, side, pods int) nodeView {

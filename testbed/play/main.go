@@ -35,7 +35,7 @@ import (
 	"golang.org/x/term"
 	"k8s.io/klog/v2"
 
-	"github.com/mootkube/moot/cmd/dashboard"
+	"github.com/mootkube/moot/node/dashboard"
 	"github.com/mootkube/moot/testbed"
 	"github.com/mootkube/moot/testbed/scenario"
 )

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/mootkube/moot/cmd/dashboard"
+	"github.com/mootkube/moot/node/dashboard"
 )
 
 // sets are keywords that select nodes by their current state.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/mootkube/moot/cmd/dashboard"
+	"github.com/mootkube/moot/node/dashboard"
 	"github.com/mootkube/moot/testbed/scenario"
 )
 

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/mootkube/moot/cmd/dashboard"
+	"github.com/mootkube/moot/node/dashboard"
 )
 
 // story is the timeline of a run. It is shown on the page and in the terminal.

@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/mootkube/moot/cmd/dashboard"
+	"github.com/mootkube/moot/node/dashboard"
 )
 
 // lines prints the story as plain lines: each event and recovery, and the service's state

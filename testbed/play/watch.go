@@ -13,7 +13,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/mootkube/moot/cmd/dashboard"
+	"github.com/mootkube/moot/node/dashboard"
 	"github.com/mootkube/moot/testbed"
 	"github.com/mootkube/moot/testbed/scenario"
 )

@@ -102,7 +102,7 @@ func (p *Provider) NodeGroups(context.Context, *externalgrpc.NodeGroupsRequest) 
 }
 
 func (p *Provider) group() *externalgrpc.NodeGroup {
-	return &externalgrpc.NodeGroup{Id: Group, MaxSize: int32(len(p.cfg.Machines)), Debug: strings.Join(p.cfg.Machines, ", ")} //nolint:gosec // a few
+	return &externalgrpc.NodeGroup{Id: Group, MaxSize: int32(len(p.cfg.Machines)), Debug: strings.Join(p.cfg.Machines, ", ")}
 }
 
 // NodeGroupForNode identifies nodes by name.

@@ -127,7 +127,7 @@ func (c *clouded) wait(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	if err := c.deploy(ctx, c.via, "web", int32(len(c.Nodes))); err != nil { //nolint:gosec // a few nodes
+	if err := c.deploy(ctx, c.via, "web", int32(len(c.Nodes))); err != nil {
 		return "", err
 	}
 	if _, err := c.Kubectl(ctx, c.via, "-n", c.name, "expose", "deployment", "web", "--name=front", "--type=LoadBalancer", "--port=80", "--target-port=8080"); err != nil {

@@ -71,7 +71,7 @@ func (b *Bed) fetch(ctx context.Context, url string, header http.Header, certs .
 	} // whichever CAs the server names
 	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{
 		DisableKeepAlives: true,
-		TLSClientConfig:   &tls.Config{GetClientCertificate: always, InsecureSkipVerify: true}, //nolint:gosec // who answers does not matter
+		TLSClientConfig:   &tls.Config{GetClientCertificate: always, InsecureSkipVerify: true},
 		DialContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			return b.Dial(ctx, "", network, addr)
 		},
@@ -100,7 +100,7 @@ func (b *Bed) greet(ctx context.Context, cert tls.Certificate, addr string) erro
 		return err
 	}
 	conn := tls.Client(raw, &tls.Config{
-		Certificates: []tls.Certificate{cert}, NextProtos: []string{"moot-gossip"}, InsecureSkipVerify: true, //nolint:gosec // likewise
+		Certificates: []tls.Certificate{cert}, NextProtos: []string{"moot-gossip"}, InsecureSkipVerify: true,
 	})
 	defer func() { _ = conn.Close() }()
 	if err := conn.SetDeadline(time.Now().Add(2 * time.Second)); err != nil {

@@ -75,7 +75,7 @@ func (b *Bed) fill(ctx context.Context, name, last string) (*majority, error) {
 		return nil, err
 	}
 	m := &majority{space: s, last: last, apps: []string{"web"}}
-	if err := s.deploy(ctx, last, "web", int32(len(b.Nodes))); err != nil { //nolint:gosec // a few
+	if err := s.deploy(ctx, last, "web", int32(len(b.Nodes))); err != nil {
 		return nil, err
 	}
 	for _, node := range b.Nodes {
@@ -86,7 +86,7 @@ func (b *Bed) fill(ctx context.Context, name, last string) (*majority, error) {
 		}
 		m.apps = append(m.apps, name)
 	}
-	if err := s.job(ctx, last, "job", int32(len(b.Nodes))); err != nil { //nolint:gosec // a few
+	if err := s.job(ctx, last, "job", int32(len(b.Nodes))); err != nil {
 		return nil, err
 	}
 	if err := m.complete(ctx, b.Nodes); err != nil {

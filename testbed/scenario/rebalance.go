@@ -24,7 +24,7 @@ func (b *Bed) Rebalance(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := s.deploy(ctx, last, "web", int32(replicas)); err != nil { //nolint:gosec // a few
+	if err := s.deploy(ctx, last, "web", int32(replicas)); err != nil {
 		return err
 	}
 	if _, err := s.awaitEven(ctx, last, b.Nodes, replicas); err != nil {

@@ -63,7 +63,7 @@ func (b *Bed) RotateAll(ctx context.Context, faults bool) error {
 
 // prepareRotation starts pods and creates a Secret with a token.
 func (s *space) prepareRotation(ctx context.Context, via string) ([]corev1.Pod, error) {
-	if err := s.deploy(ctx, via, "web", int32(len(s.Nodes))); err != nil { //nolint:gosec // a few
+	if err := s.deploy(ctx, via, "web", int32(len(s.Nodes))); err != nil {
 		return nil, err
 	}
 	if err := s.settle(ctx, via, "web", s.Nodes); err != nil {

@@ -32,7 +32,7 @@ func (s *shop) secret(ctx context.Context) (string, error) {
 	var example atomic.Pointer[testbed.Packet]
 	stop, err := s.Capture(func(p testbed.Packet) {
 		switch {
-		case pods.Contains(p.From), pods.Contains(p.To), p.From == asker && at(p.To.String(), int32(p.Port)) == nodePort: //nolint:gosec // a port
+		case pods.Contains(p.From), pods.Contains(p.To), p.From == asker && at(p.To.String(), int32(p.Port)) == nodePort:
 			readable.Add(1)
 			example.CompareAndSwap(nil, &p)
 		case p.Protocol == unix.IPPROTO_UDP && p.Port == encryptionPort:

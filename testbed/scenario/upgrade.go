@@ -157,7 +157,7 @@ func (u *upgrade) upgradeUnderWrites(ctx context.Context) error {
 	for i := range u.Nodes {
 		w := &writer{
 			space: u.space, log: u.log, power: &u.power, name: fmt.Sprintf("w%d", i),
-			rnd: rand.New(rand.NewPCG(uint64(i), 0)), failed: &failed, //nolint:gosec // a few
+			rnd: rand.New(rand.NewPCG(uint64(i), 0)), failed: &failed,
 		}
 		writers.Go(func() error { return w.run(stop, ctx, 200*time.Millisecond) })
 	}

@@ -37,7 +37,7 @@ func (m *machines) clients(seed uint64) *clients {
 	ctx, stop := context.WithCancel(context.Background())
 	c.stop = stop
 	for i := range clientsAtOnce {
-		one := &client{clients: c, id: i, rng: rand.New(rand.NewPCG(seed, uint64(i)+10)), known: map[string]uint64{}} //nolint:gosec // the random sequence must be reproducible
+		one := &client{clients: c, id: i, rng: rand.New(rand.NewPCG(seed, uint64(i)+10)), known: map[string]uint64{}}
 		c.group.Go(func() { one.run(ctx) })
 	}
 	m.t.Cleanup(func() { c.end() })
@@ -118,7 +118,7 @@ func (c *client) do(ctx context.Context, s *store.Store, call history.Call) {
 		call.Outcome = history.Rejected
 		delete(c.known, call.Key)
 		if kvs := res.Results[0].Range.KVs; len(kvs) > 0 {
-			call.Outcome, call.Value, call.Version = history.OK, string(kvs[0].Value), uint64(kvs[0].ModRevision) //nolint:gosec // positive
+			call.Outcome, call.Value, call.Version = history.OK, string(kvs[0].Value), uint64(kvs[0].ModRevision)
 			c.known[call.Key] = call.Version
 		}
 	case !res.Succeeded:
@@ -128,7 +128,7 @@ func (c *client) do(ctx context.Context, s *store.Store, call history.Call) {
 		call.Outcome = history.OK
 		delete(c.known, call.Key)
 		if call.Op != history.Delete {
-			call.Version = uint64(res.Revision) //nolint:gosec // positive
+			call.Version = uint64(res.Revision)
 			c.known[call.Key] = call.Version
 		}
 	}
@@ -141,7 +141,7 @@ func txn(call history.Call) store.Txn {
 		return store.Txn{Then: []store.Op{{Kind: store.OpRange, Range: store.RangeRequest{Key: key}}}}
 	}
 	t := store.Txn{
-		If:   []store.Compare{{Key: key, Target: store.TargetMod, Int: int64(call.Base)}}, //nolint:gosec // a revision
+		If:   []store.Compare{{Key: key, Target: store.TargetMod, Int: int64(call.Base)}},
 		Then: []store.Op{{Kind: store.OpPut, Key: key, Value: []byte(call.Value)}},
 	}
 	switch call.Op {

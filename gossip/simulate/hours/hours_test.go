@@ -37,7 +37,7 @@ const faults = 20 // per cluster
 
 // live runs one cluster and returns the total running time of its nodes.
 func live(t *testing.T, seed uint64) (lived time.Duration) {
-	nodes := 3 + int(seed%3) //nolint:gosec // small
+	nodes := 3 + int(seed%3)
 	var calls, nothing []history.Call
 	var done []string
 	synctest.Test(t, func(t *testing.T) {

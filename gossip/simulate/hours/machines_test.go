@@ -58,7 +58,7 @@ func newMachines(t *testing.T, n int, seed uint64, change func(*store.Config)) *
 	simulate.Pass(firstDay)
 	m := &machines{
 		Cluster: simulate.NewCluster(simulate.NewNetwork(seed), n), t: t, dir: t.TempDir(), change: change,
-		rng: rand.New(rand.NewPCG(seed, 3)), machine: map[*simulate.Node]*machine{}, //nolint:gosec // the random sequence must be reproducible
+		rng: rand.New(rand.NewPCG(seed, 3)), machine: map[*simulate.Node]*machine{},
 	}
 	if os.Getenv("MOOT_GOSSIP_LOG") != "" {
 		m.Log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))

@@ -118,7 +118,7 @@ func TestPartitions(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				// Drop tombstones only when all members have them. With clocks that are hours
 				// wrong, an age limit would drop them immediately.
-				m := newMachines(t, 3+int(seed%3), seed, func(cfg *store.Config) { cfg.HistoryEntries = 50 }) //nolint:gosec // small
+				m := newMachines(t, 3+int(seed%3), seed, func(cfg *store.Config) { cfg.HistoryEntries = 50 })
 				p := &partitioner{machines: m, want: map[string]string{}, trace: map[string][]string{}}
 				m.explain = p.explain
 				for range 8 {

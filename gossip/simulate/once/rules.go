@@ -57,7 +57,7 @@ func (m *model) index(r primary.Record) uint16 {
 
 func newest(a, b record) record {
 	expand := func(r record) primary.Record {
-		return primary.Record{Term: primary.Term{Number: uint64(r.term)}, Formed: r.formed}
+		return primary.Record{Ballot: primary.Ballot{Number: uint64(r.term)}, Formed: r.formed}
 	}
 	if expand(b).Newer(expand(a)) {
 		return b
@@ -184,7 +184,7 @@ func (m *model) decideAttempt(p proposal) uint16 {
 	if !m.follows(ParkDisarmed) {
 		p.disarmed = 0
 	}
-	next := base.Attempt(primary.Term{}, c, p.reports(p.disks), p.disks.members(p.registered), func(member primary.Member) primary.Fate {
+	next := base.Attempt(primary.Ballot{}, c, p.reports(p.disks), p.disks.members(p.registered), func(member primary.Member) primary.Fate {
 		i := nodeOf(member)
 		fate := primary.Fate{Stopped: p.expired.has(i) || member != p.disks.member(i) || !m.follows(AwaitAbsent) || m.Detail == VotesOnly}
 		switch known := slices.IndexFunc(base.Parked, func(p primary.Parked) bool { return p.Member == member && len(p.Stalled) > 0 }); {

@@ -14,14 +14,14 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
-	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
 	coreinformers "k8s.io/client-go/informers/core/v1"
 	discoveryinformers "k8s.io/client-go/informers/discovery/v1"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/tools/cache"
-	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/sched/kube"
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
@@ -47,25 +47,20 @@ type Announcer struct {
 	cfg    Config
 	client kubernetes.Interface
 	// Each wakes one goroutine.
-	change, republish chan struct{}
+	change, republish wake.Signal
 }
 
 // New returns an announcer. It starts nothing.
 func New(cfg Config) (*Announcer, error) {
-	rest, err := clientcmd.BuildConfigFromFlags("", cfg.Kubeconfig)
+	client, err := kube.Client(cfg.Kubeconfig)
 	if err != nil {
-		return nil, fmt.Errorf("read kubeconfig of the announcer: %w", err)
-	}
-	rest.ContentType, rest.AcceptContentTypes = runtime.ContentTypeProtobuf, runtime.ContentTypeProtobuf+","+runtime.ContentTypeJSON
-	client, err := kubernetes.NewForConfig(rest)
-	if err != nil {
-		return nil, fmt.Errorf("build client of the announcer: %w", err)
+		return nil, err
 	}
 	return newAnnouncer(cfg, client), nil
 }
 
 func newAnnouncer(cfg Config, client kubernetes.Interface) *Announcer {
-	return &Announcer{cfg: cfg, client: client, change: make(chan struct{}, 1), republish: make(chan struct{}, 1)}
+	return &Announcer{cfg: cfg, client: client, change: wake.New(), republish: wake.New()}
 }
 
 // Run announces addresses until ctx ends, and then returns nil. members signals that the members
@@ -89,9 +84,7 @@ func (a *Announcer) Run(ctx context.Context, members <-chan struct{}) error {
 		informers[services], informers[endpoints] = loadbalancer.Trim, loadbalancer.TrimEndpoints
 	}
 	for informer, trim := range informers {
-		_, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
-			AddFunc: func(any) { a.poke() }, UpdateFunc: func(any, any) { a.poke() }, DeleteFunc: func(any) { a.poke() },
-		})
+		_, err := informer.AddEventHandler(kube.OnChange(a.poke))
 		if err = errors.Join(err, informer.SetTransform(trim)); err != nil {
 			return fmt.Errorf("watch objects for address announcements: %w", err)
 		}
@@ -110,7 +103,7 @@ func (a *Announcer) Run(ctx context.Context, members <-chan struct{}) error {
 	}
 	a.loop(ctx, members, func() cluster {
 		return cluster{
-			members: a.cfg.Members(), nodes: listed[*corev1.Node](nodes), services: listed[*corev1.Service](services),
+			members: a.cfg.Members(), nodes: kube.List[*corev1.Node](nodes), services: kube.List[*corev1.Service](services),
 			hasEndpoint: func(s *corev1.Service, node string) bool {
 				return loadbalancer.HasEndpoint(endpoints.GetIndexer(), s, node)
 			},
@@ -225,20 +218,8 @@ func (a *Announcer) publish(ctx context.Context, node *corev1.Node) bool {
 
 // poke wakes both goroutines.
 func (a *Announcer) poke() {
-	for _, ch := range []chan struct{}{a.change, a.republish} {
-		select {
-		case ch <- struct{}{}:
-		default: // a signal is already pending
-		}
-	}
-}
-
-func listed[T any](informer cache.SharedIndexInformer) []T {
-	var out []T
-	for _, obj := range informer.GetStore().List() {
-		out = append(out, obj.(T))
-	}
-	return out
+	a.change.Fire()
+	a.republish.Fire()
 }
 
 // trimNode keeps only the Node fields that this package reads.

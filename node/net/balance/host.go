@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/mootkube/moot/ebpf"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 const (
@@ -96,7 +97,7 @@ func Uplinks(overlay []string) ([]string, error) {
 // watchHost keeps the data plane in sync with the host until ctx ends. It calls ready after every
 // attempt, even a failed one.
 func watchHost(ctx context.Context, k hostKernel, overlay []string, log *slog.Logger, ready func()) error {
-	trigger := make(chan struct{}, 1)
+	trigger := wake.New()
 	var listener sync.WaitGroup
 	listener.Go(func() {
 		for ctx.Err() == nil {
@@ -114,13 +115,8 @@ func watchHost(ctx context.Context, k hostKernel, overlay []string, log *slog.Lo
 // subscribeHost signals trigger at each change of an interface or address, and once at the start
 // for changes that it may have missed. It returns when ctx ends or the subscription breaks, for
 // example because the netlink buffer overflowed.
-func subscribeHost(ctx context.Context, trigger chan<- struct{}, log *slog.Logger) {
-	poke := func() {
-		select {
-		case trigger <- struct{}{}:
-		default: // a signal is already pending
-		}
-	}
+func subscribeHost(ctx context.Context, trigger wake.Signal, log *slog.Logger) {
+	poke := trigger.Fire
 	ctx, cancel := context.WithCancel(ctx)
 	missed := func(err error) {
 		if ctx.Err() == nil {

@@ -21,6 +21,7 @@ import (
 	proxyutil "k8s.io/kubernetes/pkg/proxy/util"
 
 	"github.com/mootkube/moot/ebpf"
+	"github.com/mootkube/moot/gossip/wake"
 )
 
 const retry = time.Second // delay after a failed sync
@@ -40,8 +41,8 @@ type kernel interface {
 type Proxier struct {
 	cfg     Config
 	kernel  kernel
-	kick    chan struct{}
-	stepped chan struct{}
+	kick    wake.Signal
+	stepped wake.Signal
 
 	mu           sync.Mutex // guards the fields below
 	families     []*family
@@ -83,7 +84,7 @@ func newProxier(cfg Config, k kernel) (*Proxier, error) {
 		return nil, err
 	}
 	p := &Proxier{
-		cfg: cfg, kernel: k, kick: make(chan struct{}, 1), stepped: make(chan struct{}, 1), inside: slices.Clone(cfg.Pods),
+		cfg: cfg, kernel: k, kick: wake.New(), stepped: wake.New(), inside: slices.Clone(cfg.Pods),
 		objects: map[types.NamespacedName]*corev1.Service{}, dirty: sets.New[types.NamespacedName](), all: true,
 		nodeLocals: map[types.NamespacedName]*nodeLocalState{}, table: newTable(),
 		known:   map[types.NamespacedName]endpoints{},
@@ -144,10 +145,7 @@ func (p *Proxier) loop(ctx context.Context) error {
 		if err := p.step(); err != nil {
 			timer.Reset(retry)
 		}
-		select {
-		case p.stepped <- struct{}{}:
-		default: // a signal is already pending
-		}
+		p.stepped.Fire()
 	}
 }
 
@@ -373,10 +371,7 @@ func (p *Proxier) Sync() { p.wake() }
 func (p *Proxier) SyncLoop() {}
 
 func (p *Proxier) wake() {
-	select {
-	case p.kick <- struct{}{}:
-	default: // the pending sync will see this change too
-	}
+	p.kick.Fire()
 }
 
 // OnServiceAdd is part of proxy.Provider.

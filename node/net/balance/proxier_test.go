@@ -301,7 +301,7 @@ func TestHealthCheckPort(t *testing.T) {
 	ask := func(pods ...string) (int, string) {
 		p.OnEndpointSliceUpdate(nil, slice(corev1.ProtocolTCP, pods...))
 		step(t, p)
-		resp, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/", svc.Spec.HealthCheckNodePort)) //nolint:noctx // a test
+		resp, err := http.Get(fmt.Sprintf("http://127.0.0.1:%d/", svc.Spec.HealthCheckNodePort))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -111,7 +111,7 @@ func (p allowRule) nftables(c *nftables.Chain) *nftables.Rule {
 			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: register},
 			&expr.Cmp{Op: expr.CmpOpEq, Register: register, Data: []byte{number}},
 			&expr.Payload{DestRegister: register, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: register, Data: binary.BigEndian.AppendUint16(nil, uint16(p.port))}, //nolint:gosec // ports are checked
+			&expr.Cmp{Op: expr.CmpOpEq, Register: register, Data: binary.BigEndian.AppendUint16(nil, uint16(p.port))},
 		)
 	}
 	return &nftables.Rule{

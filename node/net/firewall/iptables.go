@@ -39,7 +39,7 @@ func (p iptablesBinary) run(ctx context.Context, args ...string) (string, error)
 		name, _, _ = strings.Cut(name, "-") // a single installed variant has no suffix
 	}
 	args = append([]string{"-w", "5"}, args...)
-	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput() //nolint:gosec // fixed arguments but for checked networks
+	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("run %s %s: %w: %s", name, strings.Join(args, " "), err, strings.TrimSpace(string(out)))
 	}

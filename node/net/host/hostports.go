@@ -271,7 +271,7 @@ func forgetFlows(ports []PortMapping) {
 			continue
 		}
 		for _, family := range []netlink.InetFamily{unix.AF_INET, unix.AF_INET6} {
-			_ = utils.DeleteConntrackEntriesForDstPort(uint16(p.HostPort), unix.IPPROTO_UDP, family) //nolint:gosec // Validate bounds it
+			_ = utils.DeleteConntrackEntriesForDstPort(uint16(p.HostPort), unix.IPPROTO_UDP, family)
 		}
 	}
 }

@@ -152,14 +152,14 @@ func loadLoopbackFilter() (fd int, err error) {
 		log                   uint64
 		kernel, flags         uint32
 	}{
-		kind: unix.BPF_PROG_TYPE_SCHED_CLS, count: uint32(len(program)), //nolint:gosec // seven
-		instructions: uint64(uintptr(unsafe.Pointer(&program[0]))), license: uint64(uintptr(unsafe.Pointer(&license[0]))), //nolint:gosec // a system call takes addresses
+		kind: unix.BPF_PROG_TYPE_SCHED_CLS, count: uint32(len(program)),
+		instructions: uint64(uintptr(unsafe.Pointer(&program[0]))), license: uint64(uintptr(unsafe.Pointer(&license[0]))),
 	}
-	r, _, errno := unix.Syscall(unix.SYS_BPF, unix.BPF_PROG_LOAD, uintptr(unsafe.Pointer(&attributes)), unsafe.Sizeof(attributes)) //nolint:gosec // the same
+	r, _, errno := unix.Syscall(unix.SYS_BPF, unix.BPF_PROG_LOAD, uintptr(unsafe.Pointer(&attributes)), unsafe.Sizeof(attributes))
 	runtime.KeepAlive(program)
 	runtime.KeepAlive(license)
 	if errno != 0 {
 		return 0, fmt.Errorf("load filter of loopback addresses: %w", errno)
 	}
-	return int(r), nil //nolint:gosec // a file descriptor
+	return int(r), nil
 }

@@ -66,9 +66,9 @@ func (f family) chain(name string, kind nftables.ChainType, hook *nftables.Chain
 func within(offset uint32, p netip.Prefix, op expr.CmpOp) []expr.Any {
 	size := p.Addr().BitLen() / 8
 	return []expr.Any{
-		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(size)}, //nolint:gosec // 4 or 16
+		&expr.Payload{DestRegister: registerA, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(size)},
 		&expr.Bitwise{
-			SourceRegister: registerA, DestRegister: registerA, Len: uint32(size), //nolint:gosec // 4 or 16
+			SourceRegister: registerA, DestRegister: registerA, Len: uint32(size),
 			Mask: net.CIDRMask(p.Bits(), size*8), Xor: make([]byte, size),
 		},
 		&expr.Cmp{Op: op, Register: registerA, Data: p.Masked().Addr().AsSlice()},
@@ -134,7 +134,7 @@ func (f family) dnat(to netip.Addr, toPort int) []expr.Any {
 }
 
 func port(p int) []byte {
-	return binary.BigEndian.AppendUint16(nil, uint16(p)) //nolint:gosec // Validate bounds it
+	return binary.BigEndian.AppendUint16(nil, uint16(p))
 }
 
 // protocolNumber knows the protocols that have ports, in Kubernetes' spelling

@@ -30,7 +30,7 @@ const (
 // socket, and waits if the daemon is still starting.
 func AwaitPolicies(socket string, pod NewPod) error {
 	end := time.Now().Add(policyTimeout)
-	conn, err := net.DialTimeout("unix", socket, policyTimeout) //nolint:noctx // the plugin's commands have no context
+	conn, err := net.DialTimeout("unix", socket, policyTimeout)
 	for ; err != nil; conn, err = net.DialTimeout("unix", socket, time.Until(end)) {
 		if !errors.Is(err, os.ErrNotExist) && !errors.Is(err, syscall.ECONNREFUSED) || time.Now().After(end) {
 			return fmt.Errorf("ask Moot's daemon for the pod's NetworkPolicies: %w", err)

@@ -19,10 +19,11 @@ import (
 	"k8s.io/client-go/kubernetes/scheme"
 	networkinglisters "k8s.io/client-go/listers/networking/v1"
 	"k8s.io/client-go/tools/cache"
-	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/client-go/tools/events"
 
 	"github.com/mootkube/moot/ebpf"
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/sched/kube"
 )
 
 const (
@@ -60,7 +61,7 @@ func (c *Config) validate() error {
 type Agent struct {
 	cfg      Config
 	client   kubernetes.Interface
-	trigger  chan struct{}
+	trigger  wake.Signal
 	requests chan request
 	warning  atomic.Pointer[string]
 	failure  atomic.Pointer[string] // of the last step
@@ -81,18 +82,12 @@ func New(cfg Config) (*Agent, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	rest, err := clientcmd.BuildConfigFromFlags("", cfg.Kubeconfig)
+	client, err := kube.Client(cfg.Kubeconfig)
 	if err != nil {
-		return nil, fmt.Errorf("read policy kubeconfig: %w", err)
-	}
-	rest.ContentType = "application/vnd.kubernetes.protobuf"
-	rest.AcceptContentTypes = rest.ContentType + ",application/json"
-	client, err := kubernetes.NewForConfig(rest)
-	if err != nil {
-		return nil, fmt.Errorf("build policy client: %w", err)
+		return nil, err
 	}
 	return &Agent{
-		cfg: cfg, client: client, trigger: make(chan struct{}, 1), requests: make(chan request),
+		cfg: cfg, client: client, trigger: wake.New(), requests: make(chan request),
 		reported: map[types.UID]bool{}, numbers: newNumbers(), local: map[types.UID]attachment{},
 	}, nil
 }
@@ -274,16 +269,11 @@ func (a *Agent) reportNotEnforced(policies []*networkingv1.NetworkPolicy, record
 }
 
 func (a *Agent) wake() {
-	select {
-	case a.trigger <- struct{}{}:
-	default: // a signal is already pending
-	}
+	a.trigger.Fire()
 }
 
 func (a *Agent) wakeBy(informer cache.SharedIndexInformer) error {
-	if _, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc: func(any) { a.wake() }, UpdateFunc: func(any, any) { a.wake() }, DeleteFunc: func(any) { a.wake() },
-	}); err != nil {
+	if _, err := informer.AddEventHandler(kube.OnChange(a.wake)); err != nil {
 		return fmt.Errorf("watch objects for policies: %w", err)
 	}
 	return nil

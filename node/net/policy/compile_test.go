@@ -170,7 +170,7 @@ func (d drawer) cluster(pods, policies int) cluster {
 	for i := range pods {
 		k := &kind{namespace: d.some("a", "b", "c"), labels: labels.Set{"app": d.some("web", "db")}}
 		if d.IntN(2) == 0 {
-			k.ports = []namedPort{{"http", ebpf.TCP, uint16(80 + d.IntN(2))}, {"dns", ebpf.UDP, 90}} //nolint:gosec // a port
+			k.ports = []namedPort{{"http", ebpf.TCP, uint16(80 + d.IntN(2))}, {"dns", ebpf.UDP, 90}}
 		}
 		id := fmt.Sprint(*k)
 		if kinds[id] == nil {
@@ -237,7 +237,7 @@ func (d drawer) ports() []networkingv1.NetworkPolicyPort {
 			protocol := corev1.Protocol(d.some("TCP", "UDP", "SCTP"))
 			p.Protocol = &protocol
 		}
-		switch port := intstr.FromInt32(int32(80 + d.IntN(2))); d.IntN(4) { //nolint:gosec // a port
+		switch port := intstr.FromInt32(int32(80 + d.IntN(2))); d.IntN(4) {
 		case 0:
 		case 1:
 			name := intstr.FromString(d.some("http", "dns", "other"))
@@ -293,7 +293,7 @@ func BenchmarkCompile(b *testing.B) {
 		p.Spec.PolicyTypes = []networkingv1.PolicyType{networkingv1.PolicyTypeIngress}
 		p.Spec.PodSelector = metav1.LabelSelector{MatchLabels: map[string]string{"tier": d.some("front", "back")}}
 		from := []networkingv1.NetworkPolicyPeer{{PodSelector: &metav1.LabelSelector{}}, {NamespaceSelector: &metav1.LabelSelector{MatchLabels: map[string]string{"kubernetes.io/metadata.name": fmt.Sprint("ns", d.IntN(100))}}}}
-		p.Spec.Ingress = []networkingv1.NetworkPolicyIngressRule{{From: from, Ports: []networkingv1.NetworkPolicyPort{{Port: new(intstr.FromInt32(int32(8000 + i)))}}}} //nolint:gosec // a port
+		p.Spec.Ingress = []networkingv1.NetworkPolicyIngressRule{{From: from, Ports: []networkingv1.NetworkPolicyPort{{Port: new(intstr.FromInt32(int32(8000 + i)))}}}}
 		c.policies = append(c.policies, p)
 	}
 	n := newNumbers()

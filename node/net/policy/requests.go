@@ -32,7 +32,7 @@ func listen(path string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove the old socket for new pods: %w", err)
 	}
-	listener, err := net.Listen("unix", path) //nolint:noctx // it does not block
+	listener, err := net.Listen("unix", path)
 	if err != nil {
 		return nil, fmt.Errorf("listen for new pods: %w", err)
 	}

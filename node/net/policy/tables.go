@@ -27,7 +27,7 @@ type numbering map[string]uint32
 
 func (n numbering) of(text string) uint32 {
 	if _, is := n[text]; !is {
-		n[text] = uint32(len(n) + 1) //nolint:gosec // numbers.full bounds it
+		n[text] = uint32(len(n) + 1)
 	}
 	return n[text]
 }
@@ -237,10 +237,10 @@ func portSetOf(ports []networkingv1.NetworkPolicyPort, owner *kind) portSet {
 		case p.Port == nil:
 			r.ranges = append(r.ranges, ebpf.PortRange{Protocol: protocol, First: 0, Last: 65535})
 		case p.Port.StrVal == "":
-			first := uint16(p.Port.IntVal) //nolint:gosec // the API server lets in 1 to 65535
+			first := uint16(p.Port.IntVal)
 			last := first
 			if p.EndPort != nil {
-				last = uint16(*p.EndPort) //nolint:gosec // likewise
+				last = uint16(*p.EndPort)
 			}
 			r.ranges = append(r.ranges, ebpf.PortRange{Protocol: protocol, First: first, Last: last})
 		case owner != nil:

@@ -230,7 +230,7 @@ func kindOf(p *corev1.Pod, kinds map[string]*kind) *kind {
 			if port.Protocol != "" {
 				protocol = protocolOf(port.Protocol)
 			}
-			k.ports = append(k.ports, namedPort{port.Name, protocol, uint16(port.ContainerPort)}) //nolint:gosec // a port
+			k.ports = append(k.ports, namedPort{port.Name, protocol, uint16(port.ContainerPort)})
 		}
 	}
 	text := fmt.Sprint(k.namespace, " ", k.labels, k.ports)
@@ -293,7 +293,7 @@ func daemonsOf(served []*discoveryv1.EndpointSlice, nodes []node) (out []endpoin
 			addr, ofNode := ofNodes[e.Addresses[0]] // Kubernetes ignores the others
 			for _, port := range s.Ports {
 				if ofNode && port.Port != nil && port.Protocol != nil {
-					out = append(out, endpoint{netip.AddrPortFrom(addr, uint16(*port.Port)), *port.Protocol}) //nolint:gosec // a port
+					out = append(out, endpoint{netip.AddrPortFrom(addr, uint16(*port.Port)), *port.Protocol})
 				}
 			}
 		}

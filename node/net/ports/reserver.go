@@ -14,13 +14,13 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
-	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
 	coreinformers "k8s.io/client-go/informers/core/v1"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/tools/cache"
-	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/sched/kube"
 	"github.com/mootkube/moot/sched/loadbalancer"
 )
 
@@ -45,26 +45,21 @@ type Reserver struct {
 	cfg    Config
 	client kubernetes.Interface
 	start  time.Time // boot time of the machine
-	change chan struct{}
+	change wake.Signal
 }
 
 // New returns a Reserver. It starts nothing.
 func New(cfg Config) (*Reserver, error) {
-	rest, err := clientcmd.BuildConfigFromFlags("", cfg.Kubeconfig)
+	client, err := kube.Client(cfg.Kubeconfig)
 	if err != nil {
-		return nil, fmt.Errorf("read kubeconfig for port reservations: %w", err)
-	}
-	rest.ContentType, rest.AcceptContentTypes = runtime.ContentTypeProtobuf, runtime.ContentTypeProtobuf+","+runtime.ContentTypeJSON
-	client, err := kubernetes.NewForConfig(rest)
-	if err != nil {
-		return nil, fmt.Errorf("build client for port reservations: %w", err)
+		return nil, err
 	}
 	start, err := bootTime(time.Now())
 	return newReserver(cfg, client, start), err
 }
 
 func newReserver(cfg Config, client kubernetes.Interface, start time.Time) *Reserver {
-	return &Reserver{cfg: cfg, client: client, start: start, change: make(chan struct{}, 1)}
+	return &Reserver{cfg: cfg, client: client, start: start, change: wake.New()}
 }
 
 // Run reserves ports until ctx ends, and then returns nil. In mode [None] it only removes the
@@ -118,9 +113,7 @@ func (r *Reserver) Run(ctx context.Context) error {
 
 // watch starts the informer and returns when it has synced or ctx ends.
 func (r *Reserver) watch(ctx context.Context, running *sync.WaitGroup, informer cache.SharedIndexInformer, trim cache.TransformFunc) error {
-	handle, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc: func(any) { r.poke() }, UpdateFunc: func(any, any) { r.poke() }, DeleteFunc: func(any) { r.poke() },
-	})
+	handle, err := informer.AddEventHandler(kube.OnChange(r.poke))
 	if err = errors.Join(err, informer.SetTransform(trim)); err != nil {
 		return fmt.Errorf("watch objects for port reservations: %w", err)
 	}
@@ -155,10 +148,7 @@ func (r *Reserver) loop(ctx context.Context, look func() bool) {
 }
 
 func (r *Reserver) poke() {
-	select {
-	case r.change <- struct{}{}:
-	default: // a signal is already pending
-	}
+	r.change.Fire()
 }
 
 func listed[T any](informer cache.SharedIndexInformer) []T {

@@ -36,7 +36,7 @@ func bindAll(addrs []netip.Addr, p loadbalancer.Port, shared bool) (reservation,
 	}
 	var r reservation
 	for _, addr := range addrs {
-		fd, err := bind(netip.AddrPortFrom(addr, uint16(p.Number)), p.Protocol, shared) //nolint:gosec // the API bounds ports
+		fd, err := bind(netip.AddrPortFrom(addr, uint16(p.Number)), p.Protocol, shared)
 		if err != nil {
 			r.release()
 			return nil, fmt.Errorf("reserve port %s on %s: %w", p, addr, err)

@@ -50,7 +50,7 @@ func hasServiceRules() (bool, error) {
 		return true, nil
 	}
 	for _, binary := range iptablesBinaries() {
-		rules, err := exec.Command(binary + "-save").Output() //nolint:gosec,noctx // a fixed name; it only lists
+		rules, err := exec.Command(binary + "-save").Output()
 		if err != nil {
 			return false, fmt.Errorf("run %s-save: %w", binary, err)
 		}
@@ -119,7 +119,7 @@ func removeServiceRules(ctx context.Context) error {
 		errs = append(errs, errors.New("remove nftables tables of kube-proxy: see the log"))
 	}
 	for _, binary := range iptablesBinaries() {
-		rules, err := exec.CommandContext(ctx, binary+"-save").Output() //nolint:gosec // a fixed name
+		rules, err := exec.CommandContext(ctx, binary+"-save").Output()
 		if err != nil {
 			errs = append(errs, fmt.Errorf("run %s-save: %w", binary, err))
 			continue
@@ -128,7 +128,7 @@ func removeServiceRules(ctx context.Context) error {
 		if input == "" {
 			continue
 		}
-		restore := exec.CommandContext(ctx, binary+"-restore", "--noflush") //nolint:gosec // a fixed name
+		restore := exec.CommandContext(ctx, binary+"-restore", "--noflush")
 		restore.Stdin = strings.NewReader(input)
 		if out, err := restore.CombinedOutput(); err != nil {
 			errs = append(errs, fmt.Errorf("remove chains of kube-proxy by %s-restore: %w: %s", binary, err, strings.TrimSpace(string(out))))

@@ -33,7 +33,7 @@ func inNamespace(t *testing.T) bool {
 	}
 	const inside = "MOOT_TEST_IN_NAMESPACE"
 	if os.Getenv(inside) == "" {
-		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v") //nolint:gosec // the test binary itself
+		cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 		cmd.Env = append(os.Environ(), inside+"=1")
 		cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 		out, err := cmd.CombinedOutput()
@@ -76,7 +76,7 @@ func inNamespace(t *testing.T) bool {
 // echoServer starts an echo server on the node's address and returns its port.
 func echoServer(t *testing.T) int32 {
 	t.Helper()
-	l, err := net.Listen("tcp", nodeAddr+":0") //nolint:noctx // a test
+	l, err := net.Listen("tcp", nodeAddr+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +93,7 @@ func echoServer(t *testing.T) int32 {
 			}()
 		}
 	}()
-	return int32(l.Addr().(*net.TCPAddr).Port) //nolint:gosec // a port
+	return int32(l.Addr().(*net.TCPAddr).Port)
 }
 
 // start creates a proxier for the mode as Run does and gives it one Service, with either a ready
@@ -135,7 +135,7 @@ func start(t *testing.T, mode Mode, port int32, backend bool) {
 }
 
 func dial() (net.Conn, error) {
-	return net.DialTimeout("tcp", serviceAddr+":80", 5*time.Second) //nolint:noctx // a test
+	return net.DialTimeout("tcp", serviceAddr+":80", 5*time.Second)
 }
 
 func echo(conn net.Conn, text string) error {

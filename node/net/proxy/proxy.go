@@ -36,12 +36,12 @@ import (
 	"k8s.io/client-go/informers"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/kubernetes/scheme"
-	"k8s.io/client-go/tools/clientcmd"
 	"k8s.io/client-go/tools/events"
 	"k8s.io/kubernetes/pkg/proxy"
 	"k8s.io/kubernetes/pkg/proxy/config"
 
 	"github.com/mootkube/moot/node/net/balance"
+	"github.com/mootkube/moot/sched/kube"
 )
 
 // Mode selects the data plane for Services.
@@ -153,30 +153,15 @@ func New(cfg Config) (*Proxy, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("check proxy settings: %w", err)
 	}
-	client, err := newClient(cfg.Kubeconfig)
+	client, err := kube.Client(cfg.Kubeconfig)
 	if err != nil {
 		return nil, err
 	}
-	pods, err := newClient(cfg.PodKubeconfig)
+	pods, err := kube.Client(cfg.PodKubeconfig)
 	if err != nil {
 		return nil, err
 	}
 	return &Proxy{cfg: cfg, client: client, pods: pods}, nil
-}
-
-func newClient(kubeconfig string) (kubernetes.Interface, error) {
-	rest, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
-	if err != nil {
-		return nil, fmt.Errorf("read proxy kubeconfig: %w", err)
-	}
-	rest.QPS, rest.Burst = 50, 100
-	rest.ContentType = "application/vnd.kubernetes.protobuf"
-	rest.AcceptContentTypes = rest.ContentType + ",application/json"
-	client, err := kubernetes.NewForConfig(rest)
-	if err != nil {
-		return nil, fmt.Errorf("build proxy client: %w", err)
-	}
-	return client, nil
 }
 
 // Run proxies Services until ctx ends, and then returns nil. changed signals that the reachability
