@@ -8,7 +8,9 @@ import (
 
 	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/api"
+	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/datadir"
+	"github.com/mootkube/moot/node/health"
 	"github.com/mootkube/moot/node/pki"
 )
 
@@ -46,17 +48,22 @@ func (n *Node) certificateComponent(m *datadir.Membership) component {
 	}}
 }
 
-// warnExpiring returns a warning with advice for each certificate that expires soon. started is the
-// daemon's start time.
-func warnExpiring(dir string, started, now time.Time) []string {
-	soon := now.Add(certificateWarn)
-	var lines []string
+// checkCertificates reports the certificates that expire soon, and notes the first expiry in s.
+func checkCertificates(s *control.Status, dir string, now time.Time) (found []health.Condition) {
+	// Certificates use wall-clock time, so strip the monotonic reading.
+	inside := s.Started.Round(0).Add(api.RunsFor)
+	s.CertificatesExpire = inside
 	warn := func(name string, at time.Time, advice string) {
-		lines = append(lines, fmt.Sprintf("%s expires on %s: %s", name, at.Format(time.DateOnly), advice))
+		if at.Before(s.CertificatesExpire) {
+			s.CertificatesExpire = at
+		}
+		if at.Before(now.Add(certificateWarn)) {
+			found = append(found, health.New(health.CertificateExpiring, name, name+" expires on "+at.Format(time.DateOnly)).WithRemedy(advice))
+		}
 	}
-	expiring, err := pki.Expiring(dir, soon)
+	expiring, err := pki.Expiring(dir, now.AddDate(100, 0, 0))
 	if err != nil {
-		lines = append(lines, fmt.Sprintf("cannot check when certificates expire: %v", err))
+		found = health.Each(health.CertificateExpiring, fmt.Sprintf("cannot check when certificates expire: %v", err))
 	}
 	for _, e := range expiring {
 		path, advice := filepath.Join(dir, e.File), "it could not be renewed; see the daemon's log"
@@ -68,9 +75,6 @@ func warnExpiring(dir string, started, now time.Time) []string {
 		}
 		warn(path, e.At, advice)
 	}
-	// Certificates use wall-clock time, so strip the monotonic reading.
-	if at := started.Round(0).Add(api.RunsFor); at.Before(soon) {
-		warn("a certificate inside the API server", at, "restart this node's daemon")
-	}
-	return lines
+	warn("a certificate inside the API server", inside, "restart this node's daemon")
+	return found
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/mootkube/moot/gossip/wake"
 	"github.com/mootkube/moot/node/config"
+	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/pki"
 )
@@ -138,4 +139,12 @@ func TestWarnExpiring(t *testing.T) {
 			}
 		}
 	})
+}
+
+// warnExpiring returns the warnings of the status of a daemon that started at the given time.
+func warnExpiring(dir string, started, now time.Time) []string {
+	s := control.Status{Started: started}
+	s.Conditions = checkCertificates(&s, dir, now)
+	repeatAsText(&s)
+	return s.Warnings
 }

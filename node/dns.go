@@ -20,12 +20,12 @@ import (
 // dnsComponent runs the DNS server and restarts it when its listen addresses change.
 func (n *Node) dnsComponent(keys *pki.Bundle, agent *gossip.Agent, pods podNetwork) component {
 	return component{name: dnsName, stopWithin: dnsStop, run: orReady(n.apiOnly, func(ctx context.Context, ready func()) error {
-		health := newAddressHealth(agent, pods.networks)
+		addresses := newAddressHealth(agent, pods.networks)
 		var watch sync.WaitGroup
 		defer watch.Wait()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		watch.Go(func() { health.follow(ctx) })
+		watch.Go(func() { addresses.follow(ctx) })
 		var listen []netip.Addr
 		select {
 		case listen = <-pods.gateways:
@@ -37,7 +37,7 @@ func (n *Node) dnsComponent(keys *pki.Bundle, agent *gossip.Agent, pods podNetwo
 			var group errgroup.Group
 			group.Go(func() error {
 				defer end()
-				return n.serveDNS(serving, keys, listen, health.of, ready)
+				return n.serveDNS(serving, keys, listen, addresses.of, ready)
 			})
 			select {
 			case listen = <-pods.gateways:

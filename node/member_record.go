@@ -72,7 +72,6 @@ func (n *Node) registerComponent(r *replica, m *datadir.Membership) component {
 		defer cancel()
 		tick := time.NewTicker(registerInterval)
 		defer tick.Stop()
-		logged := ""
 		for {
 			select {
 			case <-ctx.Done():
@@ -80,11 +79,6 @@ func (n *Node) registerComponent(r *replica, m *datadir.Membership) component {
 			case <-changed:
 			case <-tick.C:
 			}
-			advice := adviceAlone(r.agent.Members(), n.cfg.PeerAddr(), time.Now())
-			if advice != "" && advice != logged {
-				n.log.Warn(advice)
-			}
-			logged = advice
 			err := n.register(ctx, r, m)
 			if isRemoved(err) && wake.Sleep(ctx, removalConfirmDelay) { // check again: a later change may still be on its way
 				err = n.register(ctx, r, m)
@@ -135,5 +129,5 @@ func (n *Node) warnKubernetes(served int, m *datadir.Membership) string {
 	if served == m.Kubernetes {
 		return ""
 	}
-	return fmt.Sprintf("this node serves Kubernetes 1.%d and all members have 1.%d: restart moot on this node to upgrade", served, m.Kubernetes)
+	return fmt.Sprintf("this node serves Kubernetes 1.%d and all members have 1.%d", served, m.Kubernetes)
 }

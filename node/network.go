@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/mootkube/moot/gossip/wake"
-	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/datadir"
+	"github.com/mootkube/moot/node/health"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/merge"
 	mootnet "github.com/mootkube/moot/node/net"
@@ -21,7 +21,8 @@ type podNetwork struct {
 	gateways <-chan []netip.Addr // addresses for DNS to listen on, sent whenever they change
 	networks func() map[string][]netip.Prefix
 
-	encrypted func() *mootnet.Encrypted
+	encrypted  func() *mootnet.Encrypted
+	conditions func() []health.Condition
 }
 
 func (n *Node) networkComponent(keys *pki.Bundle, r *replica, m *datadir.Membership) (component, podNetwork, error) {
@@ -37,7 +38,6 @@ func (n *Node) networkComponent(keys *pki.Bundle, r *replica, m *datadir.Members
 	if n.cfg.ExternalRuntime() != "" { // an external runtime reads the shared CNI directory
 		cfg.RuntimeConfDir = filepath.Dir(cfg.CNIConfFile)
 	}
-	cfg.Warn = func(lines []string) { n.board.update(func(s *control.Status) { s.Warnings = lines }) }
 	cfg.Number = func() int {
 		n.memberMu.Lock()
 		defer n.memberMu.Unlock()
@@ -69,5 +69,5 @@ func (n *Node) networkComponent(keys *pki.Bundle, r *replica, m *datadir.Members
 			})
 		})
 		return group.Wait()
-	})}, podNetwork{gateways: gateways, networks: agent.Networks, encrypted: agent.Encrypted}, nil
+	})}, podNetwork{gateways: gateways, networks: agent.Networks, encrypted: agent.Encrypted, conditions: agent.Conditions}, nil
 }

@@ -30,6 +30,7 @@ import (
 	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/join"
 	"github.com/mootkube/moot/node/lockout"
+	"github.com/mootkube/moot/node/monitor"
 	"github.com/mootkube/moot/node/net/proxy"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/node/preflight"
@@ -58,6 +59,7 @@ type Node struct {
 	notifier   Notifier
 	board      board
 	control    *control.Server
+	writes     *monitor.Writes
 	newCluster bool // this start creates a new cluster
 	newMember  bool // this start creates or joins a cluster
 
@@ -88,6 +90,7 @@ func New(cfg config.Config, log *slog.Logger, progress func(Progress), notifier 
 		return nil, errors.New("--node-ip: not set")
 	}
 	n := &Node{cfg: cfg, log: log, progress: progress, notifier: notifier, apiOnly: make(chan struct{}), left: make(chan struct{})}
+	n.board.tracker.Log, n.writes = log, monitor.NewWrites()
 	n.board.status = control.Status{
 		Node: cfg.NodeName, Address: cfg.NodeIP.String(), Versions: version.Read(),
 		Started: time.Now(), Reason: "starting",
@@ -101,7 +104,7 @@ func New(cfg config.Config, log *slog.Logger, progress func(Progress), notifier 
 func (n *Node) Run(ctx context.Context) (err error) {
 	alive, stopFeeding := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopFeeding()
-	go n.notifier.feedWatchdog(alive, func() { n.board.read() }) // reading the status takes the main locks
+	go n.notifier.feedWatchdog(alive, func() { n.board.read(alive) }) // reading the status takes the main locks
 	unlock, err := n.prepare()
 	if err != nil {
 		return err
@@ -231,7 +234,7 @@ func (n *Node) componentReady(name string, took time.Duration) {
 // announce reports to the user and to systemd that the node is up. On the first node of a new
 // cluster it also prints the join command.
 func (n *Node) announce(ctx context.Context, r *replica) {
-	degraded := n.board.start()
+	n.board.start()
 	notes := []string{
 		"kubeconfig " + n.cfg.KubeconfigPath(),
 		"try        sudo moot kubectl get pods -A",
@@ -244,7 +247,7 @@ func (n *Node) announce(ctx context.Context, r *replica) {
 		}
 		notes = append(notes, "NOTE       this machine created a new cluster; to join an existing cluster instead, remove "+n.cfg.DataDir+" and start it with --join")
 	}
-	for _, d := range degraded {
+	for _, d := range n.board.read(ctx).Degraded {
 		notes = append(notes, "WITHOUT    "+d)
 	}
 	n.progress(Progress{Ready: true, Name: n.cfg.NodeName, Notes: notes})

@@ -16,7 +16,6 @@ import (
 	"github.com/mootkube/moot/gossip/ping"
 	"github.com/mootkube/moot/gossip/primary"
 	"github.com/mootkube/moot/gossip/store"
-	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/datadir"
 	"github.com/mootkube/moot/node/fence"
 	"github.com/mootkube/moot/node/join"
@@ -125,12 +124,6 @@ func liveMembers(members []gossip.Member) []join.Live {
 	return out
 }
 
-// fillStatus adds the state of the store and of the cluster to s.
-func (r *replica) fillStatus(s *control.Status) {
-	s.Status = r.agent.Status()
-	s.Store = control.StoreStatus{Revision: r.db.Revision(), CompactedRevision: r.db.CompactRevision(), Bytes: r.db.Size()}
-}
-
 // storeComponent runs the store. It closes it at the end.
 func (n *Node) storeComponent(r *replica) component {
 	return component{name: "store", stopWithin: slowStop, run: func(ctx context.Context, ready func()) error {
@@ -229,7 +222,7 @@ func (n *Node) catchUp(ctx context.Context, r *replica) error {
 // etcdComponent serves the etcd API over the store.
 func (n *Node) etcdComponent(db *store.Store) (component, error) {
 	cfg := etcd.DefaultConfig()
-	cfg.Socket, cfg.Store, cfg.Log, cfg.Name = n.cfg.EtcdSocket(), db, n.log, n.cfg.NodeName
+	cfg.Socket, cfg.Store, cfg.Log, cfg.Name = n.cfg.EtcdSocket(), n.writes.Time(db), n.log, n.cfg.NodeName
 	server, err := etcd.New(cfg)
 	if err != nil {
 		return component{}, err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/datadir"
+	"github.com/mootkube/moot/node/health"
 	"github.com/mootkube/moot/node/pki"
 	"github.com/mootkube/moot/sched"
 )
@@ -96,19 +97,10 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 		return err
 	}
 	served := m.Kubernetes
-	n.board.setFillStatus(func(s *control.Status) {
-		r.fillStatus(s)
-		members := r.agent.Members()
-		s.Encryption = pods.encrypted()
-		s.Advice = adviceAlone(members, n.cfg.PeerAddr(), time.Now())
-		s.RunOnce = new(oncePods.Status())
-		s.Warnings = slices.Concat(s.Warnings, s.RunOnce.Warnings)
-		s.Warnings = append(s.Warnings, warnExpiring(n.cfg.PKIDir(), s.Started, time.Now())...)
-		for _, w := range []string{warnOlder(members), warnNoPings(s.Members), n.warnKubernetes(served, m), warnPolicies()} {
-			if w != "" {
-				s.Warnings = append(s.Warnings, w)
-			}
-		}
+	n.board.setInspect(func(s *control.Status) []health.Condition {
+		s.Encryption, s.RunOnce = pods.encrypted(), new(oncePods.Status())
+		return slices.Concat(n.inspect(s, r), pods.conditions(),
+			health.Each(health.PoliciesNotEnforced, warnPolicies()), health.Each(health.RestartNeeded, n.warnKubernetes(served, m)))
 	})
 	cluster, afterCopy := []component{n.gossipComponent(r, m), n.primaryComponent(r)}, []component{etcdComponent}
 	if !m.Complete { // otherwise the run lease is renewed before the replica has caught up
@@ -130,7 +122,7 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	conflicts, orphans := n.mergeComponents(r, admin)
 	// The pod network needs the kubelet to register the Node and the controllers to assign its pod
 	// CIDR, so these components become ready together.
-	if err := s.start(ctx, leaderComponent, conflicts, orphans, proxyComponent, policyComponent, portsComponent, networkComponent, n.dnsComponent(keys, r.agent, pods), volumeComponent, roleComponent, kubeletComponent); err != nil {
+	if err := s.start(ctx, leaderComponent, n.healthComponent(r, admin), conflicts, orphans, proxyComponent, policyComponent, portsComponent, networkComponent, n.dnsComponent(keys, r.agent, pods), volumeComponent, roleComponent, kubeletComponent); err != nil {
 		return err
 	}
 	return s.start(ctx, announceComponent, untaintComponent)

@@ -2,16 +2,18 @@ package node
 
 import (
 	"fmt"
+	"log/slog"
 	"testing"
 
 	"github.com/mootkube/moot/node/control"
+	"github.com/mootkube/moot/node/health"
 )
 
 func TestBoardIsReadyWithAllComponents(t *testing.T) {
-	b := board{status: control.Status{Reason: "starting"}}
+	b := board{status: control.Status{Reason: "starting"}, tracker: health.Tracker{Log: slog.New(slog.DiscardHandler)}}
 	check := func(when, want string) {
 		t.Helper()
-		s := b.read()
+		s := b.read(t.Context())
 		if got := fmt.Sprintf("%v %q %q", s.Ready, s.Reason, s.Degraded); got != want {
 			t.Errorf("%s: %s, want %s", when, got, want)
 		}
@@ -19,9 +21,7 @@ func TestBoardIsReadyWithAllComponents(t *testing.T) {
 	b.setDegraded("DNS", "port 53 is in use")
 	check("while it starts", `false "starting" ["DNS: port 53 is in use"]`)
 	b.setDegraded("DNS", "it still is")
-	if degraded := b.start(); len(degraded) != 1 {
-		t.Errorf("degraded %q", degraded)
-	}
+	b.start()
 	check("started", `false "DNS: it still is" ["DNS: it still is"]`)
 	b.setDegraded("kubelet", "crash\nloop")
 	b.setDegraded("DNS", "")

@@ -13,19 +13,24 @@ import (
 	"github.com/mootkube/moot/node"
 	"github.com/mootkube/moot/node/config"
 	"github.com/mootkube/moot/node/control"
+	"github.com/mootkube/moot/node/health"
 )
 
 func newStatus() *cobra.Command {
 	opts := options{Config: config.Default()}
 	var output string
+	var verbose, check bool
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show the status of this node and its cluster",
-		Long: `Show the status of this node and its view of the cluster: members, leader, the
-direction of replication, how many changes each member is behind or ahead, and the
-number of merge conflicts. The exit status is 1 if this node is not ready.`,
+		Long: `Show whether this node and its cluster are healthy, then each problem with its
+remedy, the members, and this node's details.
+
+The exit status is 1 if this node is not ready. With --check it is also 1 if there
+is any problem.`,
 		Example: `  sudo moot status
-  sudo moot status -o json | jq '.leader, .digest, .members[].name'`,
+  sudo moot status --check >/dev/null || echo "the cluster needs attention"
+  sudo moot status -o json | jq '.health, .conditions, .members[].name'`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := opts.load(cmd.Flags()); err != nil {
@@ -38,17 +43,20 @@ number of merge conflicts. The exit status is 1 if this node is not ready.`,
 			if err != nil {
 				return err
 			}
+			if s.Health == "" {
+				judgeOlderDaemon(&s)
+			}
 			switch output {
 			case "json":
 				if err := printJSON(s); err != nil {
 					return err
 				}
 			case "":
-				printStatus(printable(s))
+				printStatus(printable(s), verbose)
 			default:
 				return fmt.Errorf("-o %q: must be json or omitted", output)
 			}
-			if !s.Ready {
+			if !s.Ready || check && s.Health != health.Healthy {
 				return exitError(1)
 			}
 			return nil
@@ -56,11 +64,18 @@ number of merge conflicts. The exit status is 1 if this node is not ready.`,
 	}
 	opts.addSomeFlags(cmd.Flags(), "state-dir")
 	cmd.Flags().StringVarP(&output, "output", "o", "", "output format: json")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also show the start times of the components, and the counts of writes")
+	cmd.Flags().BoolVar(&check, "check", false, "exit with status 1 if anything needs attention")
 	return cmd
 }
 
-// printStatus prints the text output of moot status, one labelled line per fact.
-func printStatus(s control.Status) {
+// printStatus prints the verdict, the problems, the members, and then one labelled line per fact.
+func printStatus(s control.Status, verbose bool) {
+	for _, line := range healthLines(s, time.Now()) {
+		fmt.Println(line)
+	}
+	printMembers(s.Members)
+	fmt.Println()
 	state := "ready"
 	if !s.Ready {
 		state = "not ready: " + s.Reason
@@ -69,12 +84,6 @@ func printStatus(s control.Status) {
 	fmt.Printf("version  %s, kubernetes %s\n", s.Versions.Moot, s.Versions.Kubernetes)
 	fmt.Printf("up       %s\n", time.Since(s.Started).Round(time.Second))
 	fmt.Printf("store    revision %d, %.1f MiB on disk, digest %s\n", s.Store.Revision, float64(s.Store.Bytes)/(1<<20), orDash(s.Digest))
-	for _, d := range s.Degraded {
-		fmt.Printf("without  %s\n", d)
-	}
-	for _, w := range s.Warnings {
-		fmt.Printf("warning  %s\n", w)
-	}
 	if s.Services.Mode != "" {
 		why := ""
 		if s.Services.Why != "" {
@@ -92,21 +101,20 @@ func printStatus(s control.Status) {
 			fmt.Printf("         traffic from pods to other nodes' own addresses is not encrypted: set \"encryption: pods\" on %s, after an upgrade if needed\n", strings.Join(e.PlainHosts, ", "))
 		}
 	}
+	printCluster(s)
+	if !verbose {
+		return
+	}
+	fmt.Printf("writes   %d confirmed by a peer, %d local only (%d timed out); slow peers skipped %d times\n",
+		s.Acks.Peer, s.Acks.Alone+s.Acks.TimedOut, s.Acks.TimedOut, s.Acks.PassedOver)
 	for _, p := range s.Components {
 		fmt.Printf("started  %-22s ready after %.2fs\n", p.Name, p.Seconds)
 	}
-	printCluster(s)
 }
 
 // printCluster prints this node's view of the cluster.
 func printCluster(s control.Status) {
-	live := 0
-	for i := range s.Members {
-		if s.Members[i].Live() {
-			live++
-		}
-	}
-	fmt.Printf("cluster  %s, %d of %d members live\n", orDash(s.Cluster), live, len(s.Members))
+	fmt.Printf("cluster  %s, %d of %d members live\n", orDash(s.Cluster), liveMembers(s), len(s.Members))
 	leader := "unknown"
 	if s.Leader != "" {
 		leader = s.Leader
@@ -122,17 +130,11 @@ func printCluster(s control.Status) {
 	for _, line := range scalingLines(s.Scaling, time.Now()) {
 		fmt.Printf("machines %s\n", line)
 	}
-	fmt.Printf("writes   %d confirmed by a peer, %d local only (%d timed out); slow peers skipped %d times\n",
-		s.Acks.Peer, s.Acks.Alone+s.Acks.TimedOut, s.Acks.TimedOut, s.Acks.PassedOver)
 	if s.Conflicts > 0 {
 		fmt.Printf("lost     %d fields or objects in merges; moot conflicts lists them\n", s.Conflicts)
 	}
 	if s.Rotation != nil {
 		fmt.Printf("keys     %s\n", rotationLine(*s.Rotation))
-	}
-	printMembers(s.Members)
-	if s.Advice != "" {
-		fmt.Printf("note     %s\n", s.Advice)
 	}
 }
 
@@ -230,17 +232,6 @@ func printMembers(members []control.MemberStatus) {
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", name, m.Addr, m.State, since, direction, behind, ahead, clock, orDash(m.Version))
 	}
 	_ = w.Flush() // write errors are ignored for all output here
-	for i := range members {
-		m := &members[i]
-		if m.Differs {
-			fmt.Printf("BUG      %s has applied the same changes but has different content: %s\n", m.Name, m.Digest)
-		} else if m.Error != "" {
-			fmt.Printf("note     %s: %s\n", m.Name, m.Error)
-		}
-		if m.ClocksApart() {
-			fmt.Printf("note     %s: its clock and this node's are %s apart; synchronize them with NTP\n", m.Name, m.ClockOffset.Abs().Round(time.Second))
-		}
-	}
 }
 
 // replicationDirection describes in which direction changes flow between this node and a member.

@@ -42,3 +42,27 @@ func TestLostPods(t *testing.T) {
 		})
 	}
 }
+
+func TestHealthLines(t *testing.T) {
+	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+	for status, want := range map[string]string{
+		`{"node":"n1","health":"healthy","members":[{"state":"alive"}]}`: "healthy: n1 is ready, and 1 of 1 members are live",
+		`{"node":"n1","health":"starting"}`:                              "starting: n1 is not ready yet",
+		`{"health":"critical","conditions":[{"code":"DiskFull","severity":"critical","message":"no space","remedy":"free some","since":"2026-01-02T03:03:00Z"}]}`: "" +
+			"critical: 1 problem needs attention\ncritical no space (DiskFull, for 1m5s)\n         to fix it: free some",
+		// Daemons of version 0.2.
+		`{"node":"n1","reason":"starting"}`:                                          "starting: n1 is not ready yet",
+		`{"ready":true,"warnings":["old"],"members":[{"name":"n2","state":"dead"}]}`: "warning: 2 problems need attention\nwarning  old\nwarning  n2 does not answer",
+	} {
+		var s control.Status
+		if err := json.Unmarshal([]byte(status), &s); err != nil {
+			t.Fatal(err)
+		}
+		if s.Health == "" {
+			judgeOlderDaemon(&s)
+		}
+		if got := strings.Join(healthLines(s, now), "\n"); got != want {
+			t.Errorf("got\n%s\nwant\n%s", got, want)
+		}
+	}
+}

@@ -62,14 +62,14 @@ type Controls struct {
 // Server serves the daemon's socket. The socket opens before the store does, so requests other than
 // for the status and profiles fail until Open is called.
 type Server struct {
-	read func() Status
+	read func(context.Context) Status
 
 	mu sync.Mutex
 	on *Controls
 }
 
 // NewServer returns a server whose status comes from read. It starts nothing.
-func NewServer(read func() Status) *Server { return &Server{read: read} }
+func NewServer(read func(context.Context) Status) *Server { return &Server{read: read} }
 
 // Open enables the handlers. Open(nil) disables them again.
 func (c *Server) Open(on *Controls) {

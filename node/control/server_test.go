@@ -57,7 +57,7 @@ func newDaemon(t *testing.T) *daemon {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &daemon{Client: Client{Socket: filepath.Join(dir, "moot.sock")}, t: t, db: db, control: NewServer(func() Status { return Status{Node: "n1"} })}
+	d := &daemon{Client: Client{Socket: filepath.Join(dir, "moot.sock")}, t: t, db: db, control: NewServer(func(context.Context) Status { return Status{Node: "n1"} })}
 	d.controls = &Controls{
 		Cluster: leaver{}, Store: db, Tokens: join.NewTokens(db, time.Now), Rotation: runner, Pin: identity.Pin,
 		Address: netip.MustParseAddrPort("192.0.2.1:7443"), ID: keys.Cluster, Node: "n1", PKIDir: filepath.Join(dir, "pki"), SpoolDir: dir,

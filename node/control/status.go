@@ -11,6 +11,7 @@ import (
 
 	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/gossip/store"
+	"github.com/mootkube/moot/node/health"
 	mootnet "github.com/mootkube/moot/node/net"
 	"github.com/mootkube/moot/node/net/proxy"
 	"github.com/mootkube/moot/node/once"
@@ -22,17 +23,26 @@ import (
 
 // Status is the status of a running node, as `moot status` shows it.
 type Status struct {
-	Node       string            `json:"node"`
-	Address    string            `json:"address"`
-	Versions   version.Versions  `json:"versions"`
-	Started    time.Time         `json:"started"`
-	Ready      bool              `json:"ready"`              // the node became ready after this start; its Node object has the current state
-	Reason     string            `json:"reason,omitempty"`   // why the node is not ready
-	Degraded   []string          `json:"degraded,omitempty"` // components that are not running, with reasons
-	Warnings   []string          `json:"warnings,omitempty"` // problems for the administrator
-	Components []ComponentStatus `json:"parts"`
-	Store      StoreStatus       `json:"store"`
-	Services   proxy.Serving     `json:"services"` // the Service proxy in use
+	Node     string           `json:"node"`
+	Address  string           `json:"address"`
+	Versions version.Versions `json:"versions"`
+	Started  time.Time        `json:"started"`
+	Ready    bool             `json:"ready"`              // the node became ready after this start; its Node object has the current state
+	Reason   string           `json:"reason,omitempty"`   // why the node is not ready
+	Degraded []string         `json:"degraded,omitempty"` // components that are not running, with reasons
+	Warnings []string         `json:"warnings,omitempty"` // problems for the administrator
+
+	// Health is the verdict, and Conditions has the problems. Both are empty if the daemon runs
+	// version 0.2. Degraded, Warnings and Advice repeat some of the conditions as text.
+	Health     health.Severity    `json:"health,omitempty"`
+	Conditions []health.Condition `json:"conditions,omitempty"`
+
+	Disk DiskStatus `json:"disk"`
+	// CertificatesExpire is when the first of this node's certificates expires.
+	CertificatesExpire time.Time         `json:"certificatesExpire,omitzero"`
+	Components         []ComponentStatus `json:"parts"`
+	Store              StoreStatus       `json:"store"`
+	Services           proxy.Serving     `json:"services"` // the Service proxy in use
 	// Encryption describes which nodes' traffic is encrypted. It is nil if none is.
 	Encryption *mootnet.Encrypted `json:"encryption,omitempty"`
 
@@ -64,6 +74,12 @@ type RunOnceStatus = once.Status
 type ComponentStatus struct {
 	Name    string  `json:"name"`
 	Seconds float64 `json:"seconds"` // from its start until it was ready
+}
+
+// DiskStatus is the file system of the data directory.
+type DiskStatus struct {
+	Bytes          uint64 `json:"bytes"`
+	AvailableBytes uint64 `json:"availableBytes"`
 }
 
 // StoreStatus is the state of the local replica.
@@ -113,7 +129,7 @@ func scalingOf(ctx context.Context, db Store) *scaler.Status {
 
 // Status returns the node's status, with the fields that come from the store.
 func (c *Server) Status(ctx context.Context) Status {
-	s := c.read()
+	s := c.read(ctx)
 	c.fillStatus(ctx, &s)
 	return s
 }

@@ -200,7 +200,8 @@ func TestHostileNames(t *testing.T) {
 	for _, name := range names {
 		e := Event{At: 1, Kind: Kind(name), Text: name, Nodes: []string{name}, Recoveries: []Recovery{{What: name, Seconds: 1}}}
 		r.Events = append(r.Events, e)
-		r.Objects.Members = append(r.Objects.Members, Member{name, name, name, name, name})
+		r.Objects.Members = append(r.Objects.Members, Member{name, name, name, name, name, Usage{name, name, name}})
+		r.Objects.Problems = append(r.Objects.Problems, Problem{name, name, name, name, name})
 		r.Objects.Pods = append(r.Objects.Pods, Pod{name, name, name, name, false, name})
 		r.Objects.Reactions = append(r.Objects.Reactions, Reaction{name, name, name, name})
 		r.Objects.Services = append(r.Objects.Services, Service{name, name, name, name, name, 1})

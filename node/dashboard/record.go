@@ -95,12 +95,22 @@ type Recovery struct {
 
 // Objects are the tables on a real cluster's page. Nil lists are not shown.
 type Objects struct {
+	Problems  []Problem  `json:"problems"`
 	Members   []Member   `json:"members"`
 	Pods      []Pod      `json:"pods"`
 	Services  []Service  `json:"services"`
 	Conflicts []Conflict `json:"conflicts"`
 	Reactions []Reaction `json:"reactions"`
 	Omitted   []string   `json:"omitted,omitempty"` // what could not be read, and why
+}
+
+// Problem is a health condition.
+type Problem struct {
+	Node     string `json:"node"` // that reports it
+	Severity string `json:"severity"`
+	Code     string `json:"code"`
+	Message  string `json:"message"`
+	Remedy   string `json:"remedy"`
 }
 
 // Member is a registered node.
@@ -111,6 +121,14 @@ type Member struct {
 	Version string `json:"version"`
 
 	Replication string `json:"replication,omitempty"` // how far it is behind or ahead
+	Usage
+}
+
+// Usage is how much of its resources a node uses, as text. The fields are empty if that is unknown.
+type Usage struct {
+	CPU    string `json:"cpu,omitempty"`
+	Memory string `json:"memory,omitempty"`
+	Disk   string `json:"disk,omitempty"`
 }
 
 // Pod is a line of `kubectl get pods`.
@@ -123,7 +141,7 @@ type Pod struct {
 	Note      string `json:"note,omitempty"` // says that it is a substitute, an original or pinned
 }
 
-// Reaction is a Kubernetes Event that Moot has recorded.
+// Reaction is a Kubernetes Event that Moot has recorded, or any warning.
 type Reaction struct {
 	When    string `json:"when"`
 	Object  string `json:"object"`

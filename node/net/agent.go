@@ -23,6 +23,7 @@ import (
 	cloudproviderapi "k8s.io/cloud-provider/api"
 
 	"github.com/mootkube/moot/gossip/wake"
+	"github.com/mootkube/moot/node/health"
 	"github.com/mootkube/moot/node/net/firewall"
 	"github.com/mootkube/moot/node/net/host"
 	"github.com/mootkube/moot/node/net/wireguard"
@@ -56,7 +57,7 @@ type Agent struct {
 	lastPaths   map[netip.Addr]nodePath // last known path to each node
 	filtered    string                  // members and port that the overlay filter allows
 	cleared     bool                    // the leftovers of other modes have been removed
-	warnings    map[string][]string     // warnings for the administrator, by subject
+	problems    problems
 
 	encryptor *encryptor
 }
@@ -266,13 +267,13 @@ func (a *Agent) encrypt(ctx context.Context, nodes []peer) (map[string]protectio
 	connections, err := a.encryptor.sync(ctx, nodes)
 	switch {
 	case errors.Is(err, wireguard.ErrUnsupported):
-		a.warn("encryption", []string{"packets between pods of different nodes are not encrypted: " + err.Error()})
+		a.warn(health.EncryptionFails, []string{"packets between pods of different nodes are not encrypted: " + err.Error()})
 		return nil, nil
 	case err != nil:
 		err = fmt.Errorf("encrypt traffic to other nodes: %w", err)
-		a.warn("encryption", []string{err.Error()})
+		a.warn(health.EncryptionFails, []string{err.Error()})
 	default:
-		a.warn("encryption", warningsOf(connections))
+		a.warn(health.EncryptionFails, warningsOf(connections))
 	}
 	for _, n := range nodes {
 		if connections == nil {
@@ -404,7 +405,7 @@ func (a *Agent) applyConflist() error {
 			unused[i] = file + " configures another pod network, which the container runtime may give to pods; delete it, or rename it to come after " + filepath.Base(a.cfg.CNIConfFile)
 		}
 	}
-	a.warn("CNI", unused)
+	a.warn(health.OtherPodNetwork, unused)
 	return err
 }
 

@@ -41,8 +41,6 @@ type Config struct {
 
 	// APIPort is where the node's API server listens, which pods need.
 	APIPort int
-	// Warn receives all current warnings for the administrator whenever they change. It may be nil.
-	Warn func([]string)
 
 	// Number returns the node's number in the cluster, counting from 1. It selects the node's
 	// subnet of ClusterCIDRs.

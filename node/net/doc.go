@@ -35,7 +35,7 @@
 // source address in the overlay.
 //
 // The host's firewall gets rules that allow pod traffic (node/net/firewall). Warnings for the
-// administrator are logged and passed to [Config.Warn].
+// administrator are in [Agent.Conditions].
 //
 // [Agent.Run] owns the goroutines: an informer, the watchers of routes, firewall, members and
 // WireGuard handshakes, and the reconcile loop.

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/mootkube/moot/node/health"
 	"github.com/mootkube/moot/node/net/wireguard"
 )
 
@@ -206,7 +207,7 @@ func TestPodsAreReachedWhereThePortIsClosed(t *testing.T) {
 	closed(true)
 	s.settle(plain)
 	s.all("port closed")
-	if w := s.nodes["n1"].warnings["encryption"]; len(w) != 2 || !strings.Contains(w[0], "UDP 10.2.0.2:7444") {
+	if w := s.nodes["n1"].problems.messages[health.EncryptionFails]; len(w) != 2 || !strings.Contains(w[0], "UDP 10.2.0.2:7444") {
 		t.Errorf("warnings: %q", w)
 	}
 	s.silent = true // so that the peers are added again
@@ -215,7 +216,7 @@ func TestPodsAreReachedWhereThePortIsClosed(t *testing.T) {
 	closed(false)
 	s.settle(encrypted)
 	s.all("port open")
-	if w := s.nodes["n1"].warnings["encryption"]; len(w) != 0 {
+	if w := s.nodes["n1"].problems.messages[health.EncryptionFails]; len(w) != 0 {
 		t.Errorf("warnings: %q", w)
 	}
 	// Blocking the port again must not cause a fallback to plaintext.
@@ -335,7 +336,7 @@ func TestAnotherProgramHasThePort(t *testing.T) {
 		s.connect()
 	}
 	s.all("port taken")
-	if w := s.nodes["n1"].warnings["encryption"]; len(w) != 1 || !strings.Contains(w[0], "another program has UDP port 7444") {
+	if w := s.nodes["n1"].problems.messages[health.EncryptionFails]; len(w) != 1 || !strings.Contains(w[0], "another program has UDP port 7444") {
 		t.Errorf("warnings: %q", w)
 	}
 	if err := other.Close(); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/mootkube/moot/node/health"
 	"github.com/mootkube/moot/node/net/firewall"
 )
 
@@ -24,7 +25,7 @@ func (a *Agent) openFirewall(ctx context.Context) error {
 		a.cfg.Log.Info("added firewall rules for pods", "before", o.String())
 	}
 	if err == nil {
-		a.warn("firewall", closed)
+		a.warn(health.FirewallBlocksPods, closed)
 	}
 	return err
 }

@@ -4,9 +4,7 @@ import (
 	"io"
 	stdnet "net"
 	"os/exec"
-	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -184,12 +182,13 @@ func startPods(t *testing.T) (works func() bool, reported func() []string) {
 	t.Helper()
 	pod := startPod(t, "asks", addr("10.42.0.7"))
 	startPod(t, "answers", addr("10.42.0.8"))
-	var mu sync.Mutex
-	var blocked []string
-	startNode(t, func(c *Config) {
-		c.Warn = func(lines []string) { mu.Lock(); defer mu.Unlock(); blocked = lines }
-	})
-	reported = func() []string { mu.Lock(); defer mu.Unlock(); return slices.Clone(blocked) }
+	a := startNode(t, nil)
+	reported = func() (messages []string) {
+		for _, c := range a.Conditions() {
+			messages = append(messages, c.Message)
+		}
+		return messages
+	}
 	dns, err := stdnet.ListenPacket("udp", "10.42.0.1:53")
 	if err != nil {
 		t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/mootkube/moot/node/health"
 	"github.com/mootkube/moot/node/net/firewall"
 	"github.com/mootkube/moot/node/net/host"
 )
@@ -67,7 +68,7 @@ func (a *Agent) encryptNodeTraffic(ctx context.Context, own []netip.Prefix, node
 	if err != nil {
 		warnings = append(warnings, "connections to other nodes' own addresses are not encrypted: "+err.Error())
 	}
-	a.warn("node traffic", warnings)
+	a.warn(health.NodeTrafficPlain, warnings)
 	return err
 }
 

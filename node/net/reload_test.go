@@ -77,7 +77,7 @@ func eventually(t *testing.T, what string, holds func() bool) {
 
 // startNode runs an agent for a node n1 with an uplink at 192.0.2.10 until the
 // test ends.
-func startNode(t *testing.T, change func(*Config)) {
+func startNode(t *testing.T, change func(*Config)) *Agent {
 	t.Helper()
 	uplink := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: "eth0"}}
 	lo, err := netlink.LinkByName("lo")
@@ -113,6 +113,7 @@ func startNode(t *testing.T, change func(*Config)) {
 	case <-time.After(30 * time.Second):
 		t.Fatal("no pod network")
 	}
+	return a
 }
 
 // startPod connects a pod as the plugin does. The pod answers "pod" on port 80. The returned

@@ -39,10 +39,36 @@ func (l lineLogger) Write(line []byte) (int, error) {
 // upstreamHandler logs upstream's info messages, and known false alarms, at debug level.
 type upstreamHandler struct{ slog.Handler }
 
-// staleEndpoints is a false alarm from an API server that starts while others run. It mistakes
-// their endpoints of default/kubernetes, which Moot's leader maintains, for its own from before a
-// crash.
-const staleEndpoints = "Found stale data, removed previous endpoints on kubernetes service"
+// isFalseAlarm reports whether upstream logs this error in normal operation, and recovers by itself.
+func isFalseAlarm(record slog.Record) bool {
+	cause := ""
+	record.Attrs(func(a slog.Attr) bool {
+		if a.Key == "err" {
+			cause = a.Value.String()
+		}
+		return cause == ""
+	})
+	for _, alarm := range []struct{ message, cause string }{
+		// An API server that starts while others run mistakes their endpoints of default/kubernetes,
+		// which Moot's leader maintains, for its own from before a crash.
+		{"Found stale data, removed previous endpoints on kubernetes service", ""},
+		// No list of allowed metric labels is configured.
+		{"The manifest file is empty, ignoring.", ""},
+		// At the first start, the API server writes to this namespace while it creates it.
+		{"", `namespaces "kube-system" not found`},
+		// The kubelet has not registered its Node yet.
+		{`Failed to initialize CSINode: error updating CSINode annotation: timed out waiting for the condition; caused by: nodes "`, ""},
+		// A controller's cache does not have the controller's own last write yet.
+		{"Unhandled Error", "is not as new as written version"},
+		// After a boot, the kubelet looks for the cgroups of pods before it creates them.
+		{"failed to read memory cgroup", "no such file or directory"},
+	} {
+		if strings.HasPrefix(record.Message, alarm.message) && strings.Contains(cause, alarm.cause) {
+			return true
+		}
+	}
+	return false
+}
 
 func upstreamLevel(level slog.Level) slog.Level {
 	if level < slog.LevelWarn {
@@ -57,7 +83,7 @@ func (h upstreamHandler) Enabled(ctx context.Context, level slog.Level) bool {
 
 func (h upstreamHandler) Handle(ctx context.Context, record slog.Record) error {
 	record.Level = upstreamLevel(record.Level)
-	if strings.HasPrefix(record.Message, staleEndpoints) {
+	if record.Level >= slog.LevelWarn && isFalseAlarm(record) {
 		record.Level = slog.LevelDebug
 		if !h.Handler.Enabled(ctx, record.Level) {
 			return nil

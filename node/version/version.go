@@ -4,7 +4,7 @@ package version
 import "runtime/debug"
 
 // Moot is Moot's own version.
-const Moot = "0.1.0-dev"
+const Moot = "0.3.0-dev"
 
 // Versions holds the versions of Moot and of the main modules linked into it.
 type Versions struct {

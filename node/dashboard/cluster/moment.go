@@ -110,6 +110,10 @@ func (l *snapshot) objects() *dashboard.Objects {
 			return dashboard.Member{Name: m.Name, Address: m.Addr, State: m.State, Version: m.Version, Replication: m.replication()}
 		})
 	}
+	for i := range o.Members {
+		o.Members[i].Usage = l.usage[o.Members[i].Name]
+	}
+	o.Problems = truncate(o, "problems", l.problems())
 	frozen := l.frozenPods()
 	o.Pods = rows(l.pods, func(p *pod) dashboard.Pod {
 		row := dashboard.Pod{Namespace: p.namespace, Name: p.name, Node: p.node, Status: p.status, Ready: p.ready, Note: p.note}

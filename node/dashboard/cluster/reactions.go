@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -19,7 +20,7 @@ import (
 // decodes all Events for each list.
 const reactionsEvery = 5 * time.Second
 
-// reactions are the Events that Moot has recorded, as last read.
+// reactions are the Events that Moot has recorded and all warnings, as last read.
 type reactions struct {
 	read   time.Time
 	events []corev1.Event // the newest first
@@ -28,13 +29,17 @@ type reactions struct {
 
 func (r *reader) readReactions(ctx context.Context, l *snapshot) error {
 	if time.Since(r.reactions.read) >= reactionsEvery {
-		var list corev1.EventList
+		var list, warnings corev1.EventList
 		err := r.list(ctx, "/api/v1", "events", "source=moot", "", &list)
+		if err == nil || errors.Is(err, errOneNamespace) {
+			err = r.list(ctx, "/api/v1", "events", "source!=moot,type=Warning", "", &warnings)
+		}
 		if err != nil && !errors.Is(err, errOneNamespace) {
 			return err
 		}
+		list.Items = append(list.Items, slices.DeleteFunc(warnings.Items, func(e corev1.Event) bool { return e.Type != corev1.EventTypeWarning })...)
 		slices.SortStableFunc(list.Items, func(a, b corev1.Event) int {
-			if order := b.LastTimestamp.Compare(a.LastTimestamp.Time); order != 0 {
+			if order := lastSeen(&b).Compare(lastSeen(&a)); order != 0 {
 				return order
 			}
 			return strings.Compare(b.Name, a.Name) // the name ends with the time in nanoseconds
@@ -45,10 +50,18 @@ func (r *reader) readReactions(ctx context.Context, l *snapshot) error {
 	return r.reactions.err
 }
 
+// lastSeen also knows the fields of the newer API for Events, which the scheduler uses.
+func lastSeen(e *corev1.Event) time.Time {
+	if e.Series != nil {
+		return e.Series.LastObservedTime.Time
+	}
+	return cmp.Or(e.LastTimestamp.Time, e.EventTime.Time)
+}
+
 func reactionOf(e *corev1.Event) dashboard.Reaction {
 	object := e.InvolvedObject
 	return dashboard.Reaction{
-		When: e.LastTimestamp.Local().Format(time.DateTime), Reason: e.Reason, Message: e.Message,
+		When: lastSeen(e).Local().Format(time.DateTime), Reason: e.Reason, Message: e.Message,
 		Object: object.Kind + " " + strings.TrimPrefix(object.Namespace+"/"+object.Name, "/"),
 	}
 }

@@ -19,6 +19,9 @@ import (
 	utilnet "k8s.io/apimachinery/pkg/util/net"
 	"k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/client-go/rest"
+
+	"github.com/mootkube/moot/node/dashboard"
+	"github.com/mootkube/moot/node/health"
 )
 
 // Moot's own API paths; see node/control/api.go.
@@ -37,9 +40,11 @@ const (
 
 // status is the part of a member's status that the page shows.
 type status struct {
-	Leader  string            `json:"leader"`
-	Members []member          `json:"members"`
-	Vector  map[string]uint64 `json:"vector"` // version vector: number of changes by origin
+	Node       string             `json:"node"`
+	Conditions []health.Condition `json:"conditions"`
+	Leader     string             `json:"leader"`
+	Members    []member           `json:"members"`
+	Vector     map[string]uint64  `json:"vector"` // version vector: number of changes by origin
 }
 
 type member struct {
@@ -72,8 +77,9 @@ type snapshot struct {
 	services  []service
 	endpoints map[string]int // ready endpoints, by namespace/name of the Service
 	conflicts []conflict
-	events    []corev1.Event // of Moot itself, the newest first
-	omitted   []string       // what could not be read, and why
+	events    []corev1.Event             // of Moot itself, and all warnings; the newest first
+	usage     map[string]dashboard.Usage // by node
+	omitted   []string                   // what could not be read, and why
 }
 
 type pod struct {
@@ -93,6 +99,7 @@ type reader struct {
 	client    *rest.RESTClient
 	namespace string // fallback for a user who may not list all namespaces
 	reactions reactions
+	usage     usage
 }
 
 func newReader(config *rest.Config, namespace string) (*reader, error) {
@@ -129,6 +136,7 @@ func (r *reader) readOnce(ctx context.Context, aliveWithin time.Duration) (*snap
 		{"Leader and replication", r.readStatus}, {"Conflicts", r.readConflicts},
 		{"Pods", r.readPods}, {"Services", r.readServices}, {"Endpoints of Services", r.readEndpoints},
 		{"Nodes", r.readNodes}, {"Events", r.readReactions},
+		{"Use of CPU, memory and disk", r.readUsage},
 	}
 	alive, cancel := context.WithTimeout(ctx, aliveWithin)
 	defer cancel()
@@ -141,10 +149,14 @@ func (r *reader) readOnce(ctx context.Context, aliveWithin time.Duration) (*snap
 	errs := make([]error, len(queries))
 	errs[0] = statusErr
 	var group sync.WaitGroup
-	for i, q := range queries[1:] {
+	for i, q := range queries[1 : len(queries)-1] {
 		group.Go(func() { errs[i+1] = q.ask(ctx, l) })
 	}
 	group.Wait()
+	if len(l.nodes) == 0 { // the last query needs them
+		return l, l.omit(queries, errs[:len(errs)-1])
+	}
+	errs[len(errs)-1] = r.readUsage(ctx, l)
 	return l, l.omit(queries, errs)
 }
 

@@ -37,10 +37,11 @@ function drawObjects() {
   const objects = data.objects;
   if (!objects) return byId("objects").replaceChildren();
   const lists = [
-    ["Members", ["Name", "Address", "State", "Version", "Replication"], objects.members,
-      (m) => [m.name, m.address, good(m.state, ["alive", "Ready"].includes(m.state)), m.version, good(m.replication || "", !(m.replication || "").startsWith("BUG"))]],
+    ["Problems", ["Node", "Severity", "Code", "Problem", "Remedy"], objects.problems, (p) => [p.node, good(p.severity, false), p.code, p.message, p.remedy]],
+    ["Members", ["Name", "Address", "State", "CPU", "Memory", "Disk", "Version", "Replication"], objects.members,
+      (m) => [m.name, m.address, good(m.state, ["alive", "Ready"].includes(m.state)), m.cpu || "", m.memory || "", m.disk || "", m.version, good(m.replication || "", !(m.replication || "").startsWith("BUG"))]],
     ["Pods", ["Namespace", "Name", "Node", "Status", "Note"], objects.pods, (p) => [p.namespace, p.name, p.node, good(p.status, p.ready || p.status === "Completed"), p.note || ""]],
-    ["Reactions", ["When", "Object", "Reason", "Message"], objects.reactions, (r) => [r.when, r.object, r.reason, r.message]],
+    ["Events", ["When", "Object", "Reason", "Message"], objects.reactions, (r) => [r.when, r.object, r.reason, r.message]],
     ["Services", ["Namespace", "Name", "Type", "Address", "Ports", "Endpoints"], objects.services, (s) => [s.namespace, s.name, s.type, s.address, s.ports, s.endpoints < 0 ? "unknown" : String(s.endpoints)]],
     ["Conflicts", ["Object", "Field", "Lost", "Kept", "When"], objects.conflicts, (c) => [c.object, c.field, value(c.lost), value(c.kept), c.when]],
   ];
