@@ -1,4 +1,4 @@
-# Every target is one line in `make help`.
+# `make help` lists the targets with a ## comment, and `make help-all` also those with a ### comment.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
@@ -25,13 +25,14 @@ FROM ?= 2219adc 6d2a731 67ad17e
 SUITES ?= bookworm trixie
 ARCH ?= amd64 arm64
 
-ACCEPT := $(addprefix accept-,up watch keep roam outage majority rebalance asleep cut join chaos failover blink reboot memory offline putback services pool pool-nft cloud machines runtime images drop stall names traces hosts addresses removed rotate stranger consistency together once once-etcd once-two once-more once-rounds upgrade packages)
-
 .PHONY: help root build shim packages deps generate fmt lint test unit e2e race fuzz bench bench-services bench-nodeport sim sim-model sim-once sim-objects sim-hours compare harm conformance charts vm verify-kernels up down demo chaos scenarios \
-	accept $(ACCEPT) bin/accept
+	help-all check cluster accept accept-up accept-upgrade accept-once-rounds accept-packages bin/accept bin/testbed-csi
 
-help: ## list the targets
-	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 20
+help: ## list the main targets; make help-all lists benchmarks, simulations and tests on VMs too
+	@grep -hE '^[a-z0-9-]+:.* ## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 14
+
+help-all:
+	@grep -hE '^[a-z0-9-]+:.* ###? ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*###? /\t/' | expand -t 18
 
 # Targets that need root fail early, before a long build.
 root:
@@ -40,7 +41,7 @@ root:
 # Give bin back to the owner of the clone after sudo, so that later builds work without it.
 OWN_BIN = @[ "$$(id -u)" != 0 ] || chown -hR --reference=Makefile bin
 
-deps: ## install missing host packages with the system's package manager
+deps: ### install missing host packages with the system's package manager
 	@testbed/host-packages
 
 build: shim ## build bin/moot and the testbed's binaries
@@ -52,7 +53,7 @@ build: shim ## build bin/moot and the testbed's binaries
 	@ln -sfn moot bin/kubectl
 	$(OWN_BIN)
 
-shim: ## build the second binary (containerd shim, CNI plugin), which bin/moot embeds
+shim: ### build the second binary (containerd shim, CNI plugin), which bin/moot embeds
 	@GO="$(GO)" node/runtime/embedded/build
 
 $(TOOLS)/nfpm-$(NFPM):
@@ -82,19 +83,22 @@ lint: $(TOOLS)/golangci-lint-$(GOLANGCI_LINT) ## check formatting and run the li
 
 test: root deps build unit e2e ## build, then run all tests: unit, storage suite, differential, end to end (root)
 
+check: shim $(TOOLS)/golangci-lint-$(GOLANGCI_LINT) ## lint and test the packages that changed since BASE (default HEAD), and check imports and docs
+	@GO="$(GO)" LINT=$(TOOLS)/golangci-lint-$(GOLANGCI_LINT) .ci/check $(BASE)
+
 # The testbed looks for leaks on the whole machine, so its tests run alone.
 unit: shim ## run the tests that need no cluster
 	$(GO) test -count=1 -timeout 30m $$($(GO) list ./... | grep -v testbed)
-	$(GO) test -count=1 -timeout 30m -p 1 $$($(GO) list ./... | grep testbed | grep -v '/testbed/e2e')
+	$(GO) test -count=1 -timeout 30m -p 1 $$($(GO) list ./... | grep testbed | grep -Ev '/testbed/(e2e|cluster)')
 
-e2e: ## run the end-to-end tests on one node and on three (root)
-	$(GO) test -count=1 -timeout 40m -p 1 ./testbed/e2e/...
+e2e: ## run the tests on one node, and the quick cluster tests (root)
+	$(GO) test -count=1 -timeout 40m -p 1 ./testbed/e2e ./testbed/cluster/...
 
-race: ## test the packages that build without Kubernetes with the race detector (needs a C compiler)
+race: ### test the packages that build without Kubernetes with the race detector (needs a C compiler)
 	@command -v $$($(GO) env CC) >/dev/null || { echo "this needs a C compiler: sudo apt install gcc libc6-dev" >&2; exit 1; }
 	CGO_ENABLED=1 $(GO) test -race -count=1 -timeout 30m $(PURE)
 
-fuzz: ## run each fuzz target for FUZZTIME
+fuzz: ### run each fuzz target for FUZZTIME
 	@for pkg in $$($(GO) list ./gossip/... ./node/join/... ./node/backup/... ./node/pki/... ./node/witness ./node/peerimage); do \
 		for target in $$($(GO) test -list '^Fuzz' $$pkg | grep '^Fuzz'); do \
 			echo "$$pkg $$target"; \
@@ -105,28 +109,28 @@ fuzz: ## run each fuzz target for FUZZTIME
 bench: root deps build ## measure one node, the etcd API and the build for docs/BENCHMARKS.md (root)
 	@testbed/bench/report
 
-bench-services: ## measure connections and endpoint changes with 1 to 30,000 Services: eBPF, nftables, iptables, direct (root, 30 minutes)
+bench-services: ### measure connections and endpoint changes with 1 to 30,000 Services: eBPF, nftables, iptables, direct (root, 30 minutes)
 	$(GO) run ./cmd/bench-services
 
-bench-nodeport: ## measure packets per second through a NodePort: eBPF, nftables, iptables (root)
+bench-nodeport: ### measure packets per second through a NodePort: eBPF, nftables, iptables (root)
 	$(GO) test ./ebpf -run '^$$' -bench NodePort -benchtime 9x
 
-sim: sim-model sim-once ## run the model checks, then simulate clusters of SIM nodes: times, traffic, memory
+sim: sim-model sim-once ### run the model checks, then simulate clusters of SIM nodes: times, traffic, memory
 	MOOT_SIM=$(SIM) $(GO) test -count=1 -timeout 3h -v -run 'TestScale$$' ./gossip/simulate
 
-sim-model: ## model-check the term protocol with 2 to 4 nodes (15 minutes, 3.5 GB of memory)
+sim-model: ### model-check the term protocol with 2 to 4 nodes (15 minutes, 3.5 GB of memory)
 	MOOT_MODEL=1 $(GO) test -count=1 -timeout 3h -v -run 'Long$$' ./gossip/simulate/model
 
-sim-once: ## model-check the primary component protocol with 2 to 4 nodes (4 minutes, 3 GB of memory)
+sim-once: ### model-check the primary component protocol with 2 to 4 nodes (4 minutes, 3 GB of memory)
 	MOOT_MODEL=1 $(GO) test -count=1 -timeout 1h -v -run 'Long$$' ./gossip/simulate/once
 
-sim-objects: ## measure the cost of OBJECTS objects of 1 KB (1000,10000 ...) in simulated clusters of SIM nodes
+sim-objects: ### measure the cost of OBJECTS objects of 1 KB (1000,10000 ...) in simulated clusters of SIM nodes
 	MOOT_SIM=$(SIM) MOOT_OBJECTS=$(OBJECTS) $(GO) test -count=1 -timeout 3h -v -run 'TestObjects$$' ./gossip/simulate
 
-sim-hours: ## run real members in simulated time: HOURS node-hours of faults, and 50 partitioned clusters (about an hour)
+sim-hours: ### run real members in simulated time: HOURS node-hours of faults, and 50 partitioned clusters (about an hour)
 	MOOT_HOURS=$(HOURS) MOOT_SEEDS=50 $(GO) test -count=1 -timeout 24h -v ./gossip/simulate/hours
 
-compare: root deps build ## Moot, upstream Kubernetes and Docker Swarm under the same load and faults (root, 25 minutes and the build of upstream)
+compare: root deps build ### Moot, upstream Kubernetes and Docker Swarm under the same load and faults (root, 25 minutes and the build of upstream)
 	@testbed/compare/run
 
 harm: root deps build ## the harm matrix: Moot under small faults, against upstream's record; HARM=--help (root, up to two hours, resumable)
@@ -135,159 +139,73 @@ harm: root deps build ## the harm matrix: Moot under small faults, against upstr
 conformance: root build ## run Kubernetes' conformance suite on three nodes (root, an hour)
 	testbed/conformance/run
 
-charts: root build ## test Helm, metrics-server, cert-manager and the Prometheus operator under faults (root, 15 minutes plus builds)
+charts: root build ### test Helm, metrics-server, cert-manager and the Prometheus operator under faults (root, 15 minutes plus builds)
 	testbed/charts/run
 
-vm: root build ## test a node on stock Debian 12 under QEMU (root, 20 minutes)
+vm: root build ### test a node on stock Debian 12 under QEMU (root, 20 minutes)
 	testbed/vm/boot --install
 
-verify-kernels: ## test every eBPF program on the stock kernels of SUITES under QEMU (root, 30 minutes)
+verify-kernels: ### test every eBPF program on the stock kernels of SUITES under QEMU (root, 30 minutes)
 	GO="$(GO)" testbed/vm/kernels --install $(SUITES)
 
-bin/accept: build
-	@$(GO) build -o $@ ./testbed/accept
+cluster: root deps build bin/testbed-csi $(if $(TOPIC),needs-$(TOPIC),$(addprefix needs-,cloud consistency monitoring restart runtime)) ## run the cluster tests of TOPIC, or of all topics, at full size (root, up to five hours)
+	$(GO) test -count=1 -timeout 0 -p 1 -v ./testbed/cluster/$(or $(TOPIC),...) -run '$(RUN)' -args -full $(FLAGS)
 
-accept: root $(ACCEPT) ## run all accept-… targets (root, five hours)
+# What some topics need besides the build.
+needs-%:
+	@test -d testbed/cluster/$* || { echo "there is no topic $*; there are:" $$(cd testbed/cluster && ls -d */ | tr -d /) >&2; exit 1; }
 
-accept-up: up ## make up starts 3 nodes with the demo and equal digests; make down removes them (root)
-	@$(TESTBED) exec n2 -- kubectl get nodes,pods -o wide && $(TESTBED) exec n3 -- moot status; \
-		held=$$?; $(TESTBED) down && exit $$held
-
-accept-watch: bin/accept ## 5 nodes: a change through n4 is seen by a watch on n1; equal digests (root)
-	bin/accept watch
-
-accept-keep: bin/accept ## key rotation under writes; restoring a backup into the running cluster and into a new one (root)
-	bin/accept keep
-
-accept-roam: bin/accept ## clients that switch nodes hundreds of times under load miss no change (root)
-	bin/accept roam
-
-accept-outage: bin/accept ## 4 of 5 nodes crash, the leader first: the last one serves, and all return (root)
-	bin/accept outage
-
-accept-majority: bin/accept ## all but one of 3 or 5 nodes crash at once: the last one takes over (root)
-	bin/accept majority
-
-accept-rebalance: bin/accept ## two of three nodes crash and return: the replicas are spread again (root)
-	bin/accept rebalance
-
-accept-asleep: bin/accept ## all nodes, then only the leader, pause for a minute: no pod moves when they resume (root)
-	bin/accept asleep
-
-accept-cut: bin/accept ## a 2|3 partition for a minute, with edits on both sides: they merge, and conflicts are listed (root)
-	bin/accept cut
-
-accept-join: bin/accept ## a new node copies 100,000 objects of 5 KB and serves them (root)
-	bin/accept join
-
-accept-chaos: bin/accept ## kills and crashes under write load for MOOT_SOAK, 30m by default (root)
-	bin/accept chaos
-
-accept-failover: bin/accept ## time until a dead node's pods run elsewhere, and until the next leader acts (root)
-	bin/accept failover
-
-accept-blink: bin/accept ## a one-second pause and daemon restarts move no pod (root)
-	bin/accept blink
-
-accept-reboot: bin/accept ## a clean shutdown fails no request, stops pods in order, and they come back (root)
-	bin/accept reboot
-
-accept-memory: bin/accept ## on a node with 1 GiB, a substitute yields to the daemon and to other pods (root)
-	bin/accept memory
-
-accept-offline: bin/accept ## one node boots without a network while the others are down: pods and kubectl work (root)
-	bin/accept offline
-
-accept-putback: bin/accept ## a node is restored from a disk snapshot and writes alone: no write is lost (root)
-	bin/accept putback
-
-accept-services: bin/accept ## all kinds of Services, from pods, nodes and outside: answers, distribution, traffic policies (root)
-	bin/accept services
-
-accept-pool: bin/accept ## pool addresses answer from outside while the announcing nodes fail (root)
-	bin/accept pool
-
-accept-pool-nft: bin/accept ## the same, with kube-proxy instead of eBPF (root)
-	bin/accept pool-nft
-
-accept-cloud: bin/accept ## a cloud controller manager initialises Nodes, and deletes them with their machines (root)
+needs-cloud:
 	@GO="$(GO)" packages/go-build bin/cloud-controller-manager -ldflags '-s -w' ./testbed/cloud/controller-manager
 	@$(GO) build -o bin/cloud-fake ./testbed/cloud/fake
-	bin/accept cloud
 
-accept-machines: bin/accept ## a machine is ordered for an unschedulable pod, and deleted when idle (root)
-	bin/accept machines
+needs-consistency:
+	GOBIN=$(CURDIR)/bin $(GO) install -ldflags '-s -w' helm.sh/helm/v4/cmd/helm@$$(sed -n 's/^HELM=//p' testbed/charts/build)
 
-accept-runtime: bin/accept ## nodes use Debian's containerd and the newest one instead of the built-in one (root, Debian)
+needs-monitoring: bin/prometheus
+
+needs-restart: bin/older/67ad17e
+
+needs-runtime:
 	@install -D node/runtime/pause/pause-$$($(GO) env GOARCH) bin/pause
 	GOBIN=$(CURDIR)/bin/containerd-2 $(GO) install $(addprefix github.com/containerd/containerd/v2/cmd/containerd,@$(CONTAINERD) -shim-runc-v2@$(CONTAINERD))
 	@mkdir -p bin/containerd-debian && cd bin/containerd-debian && apt-get download containerd containernetworking-plugins && \
 		dpkg-deb --fsys-tarfile containerd_*.deb | tar -x --strip-components=3 ./usr/bin && \
 		dpkg-deb --fsys-tarfile containernetworking-plugins_*.deb | tar -x --strip-components=4 ./usr/lib/cni/loopback && rm *.deb
-	bin/accept runtime
 
-accept-images: bin/accept ## nodes get images from each other: imported, private, and while the registry is down (root)
-	bin/accept images
+# Debian's package, unpacked: installing it would start a service.
+bin/prometheus:
+	@mkdir -p bin/prometheus.deb && cd bin/prometheus.deb && apt-get download prometheus && \
+		dpkg-deb --fsys-tarfile prometheus_*.deb | tar -x -C .. --strip-components=3 ./usr/bin/prometheus ./usr/bin/promtool
+	@rm -r bin/prometheus.deb
 
-accept-drop: bin/accept ## count the connections that fail during restarts, kills and crashes (root)
-	bin/accept drop
-
-accept-stall: bin/accept ## daemons are stopped and killed on running machines: no request fails (root)
-	bin/accept stall
-
-accept-names: bin/accept ## all kinds of DNS names from every node; answers omit dead and partitioned nodes (root)
-	bin/accept names
-
-accept-traces: bin/accept ## a cluster leaves no eBPF programs, maps or links behind (root)
-	bin/accept traces
-
-accept-hosts: bin/accept ## a host with ufw, firewalld and nftables rules: reload, new address, clean reset (root)
-	bin/accept hosts
-
-accept-addresses: bin/accept ## node addresses change, all at once or on a running node; a second interface (root)
-	bin/accept addresses
-
-accept-removed: bin/accept ## a live member is removed, and all its credentials are refused (root)
-	bin/accept removed
-
-accept-rotate: bin/accept ## all keys are replaced under load and faults; the old ones stop working (root)
-	bin/accept rotate
-
-accept-stranger: bin/accept ## port scan, garbage, replay, no token: nothing leaks or crashes (root)
-	bin/accept stranger
-
-accept-consistency: bin/accept ## clients on all nodes get the answers of a single etcd while leaders fail, for MOOT_SOAK (root)
-	bin/accept consistency
-
-accept-together: bin/accept ## concurrent clients on 3 nodes, including Helm, get the answers of a single etcd (root)
-	GOBIN=$(CURDIR)/bin $(GO) install -ldflags '-s -w' helm.sh/helm/v4/cmd/helm@$$(sed -n 's/^HELM=//p' testbed/charts/build)
-	bin/accept together
-
-.PHONY: bin/testbed-csi
 bin/testbed-csi:
 	@$(GO) build -ldflags '-s -w' -o $@ ./testbed/csi
 
-e2e accept-once accept-once-etcd accept-once-rounds: bin/testbed-csi
+# accept-NAME is another name for one cluster test at full size; see testbed/accept.
+bin/accept: build
+	@ln -sfn ../testbed/accept $@
 
-accept-once: bin/accept ## StatefulSets and Jobs move in a partition, outlast a killed daemon, and never run twice (root)
-	bin/accept once
+accept: cluster accept-up accept-packages
 
-accept-once-etcd: bin/accept ## an etcd StatefulSet loses nodes, and its pods run elsewhere within 20 s; local volumes (root)
-	bin/accept once-etcd
+accept-%: bin/accept
+	GO="$(GO)" bin/accept $*
 
-accept-once-two: bin/accept ## two nodes with a witness, and with the other tie-breakers (root)
-	bin/accept once-two
+accept-cloud: needs-cloud
+accept-together: needs-consistency
+accept-runtime: needs-runtime
+e2e accept-once accept-once-etcd: bin/testbed-csi
 
-accept-once-more: bin/accept ## partition policies, restarts that disturb no pod, a reset by the fence, five nodes shrink to one (root)
-	bin/accept once-more
-
-accept-once-rounds: bin/accept ## no pod runs twice or stays down in 200 rounds of random faults (root, two hours, resumable)
+accept-once-rounds: bin/accept bin/testbed-csi
 	bin/accept once-rounds --progress bin/once-rounds.progress
 	@rm bin/once-rounds.progress
 
-accept-upgrade: $(FROM:%=bin/older/%)
-accept-upgrade: bin/accept ## 4 nodes are upgraded one by one under load, from each version (commit) in FROM (root)
+accept-upgrade: $(FROM:%=bin/older/%) bin/accept ### upgrade 4 nodes one by one under load, from each version (commit) in FROM (root)
 	@for version in $(FROM); do echo "from $$version"; bin/accept upgrade --from older/$$version || exit; done
+
+accept-up: up
+	@$(TESTBED) exec n2 -- kubectl get nodes,pods -o wide && $(TESTBED) exec n3 -- moot status; \
+		held=$$?; $(TESTBED) down && exit $$held
 
 bin/older/%:
 	@echo "building version $* (15 minutes or more on 2 cores, less if dependencies are the same)"
@@ -299,10 +217,10 @@ bin/older/%:
 chaos: root deps build ## watch a cluster survive the loss of its leader, of most nodes and of a link, under load (root, 4 minutes)
 	$(TESTBED) run chaos --page chaos.html
 
-scenarios: root build ## run all scenarios of testbed run (root, 15 minutes)
+scenarios: root build ### run all scenarios of testbed run (root, 15 minutes)
 	$(TESTBED) run --all
 
-accept-packages: ## install, upgrade, remove and purge the package in Debian 12 and 13 under systemd, with a pod (root)
+accept-packages: ### install, upgrade, remove and purge the package in Debian 12 and 13 under systemd, with a pod (root)
 	$(MAKE) packages ARCH=amd64
 	testbed/packages/run bookworm
 	testbed/packages/run trixie
@@ -314,5 +232,5 @@ up: root deps build ## start a cluster in network namespaces, with a small web a
 down: ## stop the cluster and remove everything that it created (root)
 	$(TESTBED) down
 
-demo: ## deploy the small web app into the running cluster (root)
+demo: ### deploy the small web app into the running cluster (root)
 	$(TESTBED) demo

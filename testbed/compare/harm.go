@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/mootkube/moot/testbed/harm"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 const harmHelp = `Check that small faults do no more harm in Moot than in upstream Kubernetes.
@@ -143,8 +143,8 @@ func (set harmSettings) commit(ctx context.Context) string {
 	return " at commit " + strings.TrimSpace(string(out))
 }
 
-func (set harmSettings) options(bin, system string) scenario.Options {
-	o := scenario.Options{Bin: bin, Older: set.older, Out: os.Stderr, Logs: filepath.Join(set.logs, system)}
+func (set harmSettings) options(bin, system string) harness.Options {
+	o := harness.Options{Bin: bin, Older: set.older, Out: os.Stderr, Logs: filepath.Join(set.logs, system)}
 	if set.verbose {
 		o.Progress = os.Stderr
 	}
@@ -154,21 +154,21 @@ func (set harmSettings) options(bin, system string) scenario.Options {
 // kubernetes adapts the comparison's upstream Kubernetes to the matrix.
 func (set harmSettings) kubernetes() harm.System {
 	s := kubernetes()
-	on := func(b *scenario.Bed) *trial { return &trial{system: s, bed: b, left: b.Nodes} }
+	on := func(b *harness.Bed) *trial { return &trial{system: s, bed: b, left: b.Nodes} }
 	return harm.System{
-		Options: func(nodes int) (scenario.Options, error) {
+		Options: func(nodes int) (harness.Options, error) {
 			bin, err := set.programsOf(s)
 			o := set.options(bin, s.name)
 			o.Older, o.OtherSystem = "", upstream(nodes)
 			return o, err
 		},
-		Prepare: func(ctx context.Context, b *scenario.Bed) (string, error) {
+		Prepare: func(ctx context.Context, b *harness.Bed) (string, error) {
 			t := on(b)
 			if err := t.prepareAll(ctx); err != nil {
 				return "", err
 			}
 			return t.shell(ctx, b.Nodes[0], s.version)
 		},
-		Leader: func(ctx context.Context, b *scenario.Bed) (string, error) { return on(b).findLeader(ctx) },
+		Leader: func(ctx context.Context, b *harness.Bed) (string, error) { return on(b).findLeader(ctx) },
 	}
 }

@@ -21,7 +21,7 @@ import (
 	"syscall"
 
 	"github.com/mootkube/moot/testbed"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 const help = `Run Moot, Kubernetes and Docker Swarm through the same faults, and print a table.
@@ -145,12 +145,12 @@ func (set settings) try(ctx context.Context, s system) (r result, err error) {
 	if err != nil {
 		return r, err
 	}
-	o := scenario.Options{Bin: bin, Nodes: machines, OtherSystem: s.configure, Out: os.Stderr, Patience: patience, Logs: set.logs}
+	o := harness.Options{Bin: bin, Nodes: machines, OtherSystem: s.configure, Out: os.Stderr, Patience: patience, Logs: set.logs}
 	if set.verbose {
 		o.Progress = os.Stderr
 	}
 	fmt.Fprintf(os.Stderr, "%s: starting %d machines\n", s.title, machines)
-	err = scenario.Run(ctx, o, func(ctx context.Context, b *scenario.Bed) error {
+	err = harness.Run(ctx, o, func(ctx context.Context, b *harness.Bed) error {
 		t := trial{system: s, bed: b, left: slices.Clone(b.Nodes)}
 		r, err = t.run(ctx)
 		return err
@@ -167,7 +167,7 @@ func fill(bin string, s system) error {
 		}
 	}
 	const inPods = "\n    spec:\n"
-	manifest := strings.Replace(scenario.WebManifest(), inPods, inPods+s.pods, 1)
+	manifest := strings.Replace(harness.WebManifest(), inPods, inPods+s.pods, 1)
 	if err := os.WriteFile(filepath.Join(bin, "web.yaml"), []byte(manifest), 0o644); err != nil {
 		return err
 	}

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/testbed"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 const (
@@ -63,7 +63,7 @@ func events() []event {
 // trial is one system under load.
 type trial struct {
 	system
-	bed   *scenario.Bed
+	bed   *harness.Bed
 	left  []string  // machines that are on
 	began time.Time // start of the event
 	gone  time.Time // when the fault was complete; the failed replicas may have answered until then

@@ -14,12 +14,12 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 // deployment is one copy of all workloads, in its own namespace.
 type deployment struct {
-	bed       *scenario.Bed
+	bed       *harness.Bed
 	namespace string
 	workloads []workload
 	nodes     map[Role]string
@@ -29,7 +29,7 @@ type deployment struct {
 }
 
 // newDeployment assigns the roles. It creates nothing.
-func newDeployment(b *scenario.Bed, namespace, leader string) (*deployment, error) {
+func newDeployment(b *harness.Bed, namespace, leader string) (*deployment, error) {
 	d := &deployment{
 		bed: b, namespace: namespace, workloads: workloads(len(b.Nodes)),
 		nodes: map[Role]string{}, api: map[Role]kubernetes.Interface{}, services: map[string]string{},

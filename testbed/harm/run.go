@@ -15,7 +15,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/mootkube/moot/testbed"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 // The size of each node.
@@ -32,20 +32,20 @@ const weight = 20
 type System struct {
 	// Options returns the options for a new cluster of that many nodes. [Run] sets the size of the
 	// cluster and of its nodes. If Logs is set, each cell gets a subdirectory there.
-	Options func(nodes int) (scenario.Options, error)
+	Options func(nodes int) (harness.Options, error)
 	// Prepare makes a new cluster ready for pods of the web app, and returns the system's version.
-	Prepare func(context.Context, *scenario.Bed) (version string, err error)
+	Prepare func(context.Context, *harness.Bed) (version string, err error)
 	// Leader returns the node that runs the controllers.
-	Leader func(context.Context, *scenario.Bed) (string, error)
+	Leader func(context.Context, *harness.Bed) (string, error)
 	// LocalClass is the StorageClass of local volumes. If it is empty, the matrix creates them.
 	LocalClass string
 }
 
 // Moot returns the System for the binaries in o.
-func Moot(o scenario.Options) System {
+func Moot(o harness.Options) System {
 	return System{
-		Options: func(int) (scenario.Options, error) { return o, nil },
-		Prepare: func(ctx context.Context, b *scenario.Bed) (string, error) {
+		Options: func(int) (harness.Options, error) { return o, nil },
+		Prepare: func(ctx context.Context, b *harness.Bed) (string, error) {
 			var out strings.Builder
 			code, err := b.Exec(ctx, b.Nodes[0], testbed.Command{Argv: []string{"moot", "version"}, Stdout: &out})
 			if err == nil && code != 0 {
@@ -54,7 +54,7 @@ func Moot(o scenario.Options) System {
 			version, _, _ := strings.Cut(out.String(), "(") // the libraries follow
 			return strings.TrimSpace(version), err
 		},
-		Leader:     func(ctx context.Context, b *scenario.Bed) (string, error) { return b.OneLeader(ctx, b.Nodes) },
+		Leader:     func(ctx context.Context, b *harness.Bed) (string, error) { return b.OneLeader(ctx, b.Nodes) },
 		LocalClass: "local-path",
 	}
 }
@@ -97,7 +97,7 @@ func (s System) runCluster(ctx context.Context, cells []Cell, done func(Cell, Re
 	if cells[0].fault.needsDisk() {
 		o.Disk = nodeDisk
 	}
-	err = scenario.Run(ctx, o, func(ctx context.Context, b *scenario.Bed) error {
+	err = harness.Run(ctx, o, func(ctx context.Context, b *harness.Bed) error {
 		version, err := s.Prepare(ctx, b)
 		if err != nil {
 			return err
@@ -126,7 +126,7 @@ func (s System) runCluster(ctx context.Context, cells []Cell, done func(Cell, Re
 // cluster runs one cell after the other.
 type cluster struct {
 	System
-	bed         *scenario.Bed
+	bed         *harness.Bed
 	logs        string
 	current     *deployment
 	deployments int

@@ -11,7 +11,7 @@ import (
 
 	"github.com/mootkube/moot/node/dashboard"
 	"github.com/mootkube/moot/testbed"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 // action is what a step can do.
@@ -98,7 +98,7 @@ func onNodes(do func(*testbed.Cluster, context.Context, ...string) error) func(c
 }
 
 func deploy(ctx context.Context, p *player, s step, nodes []string) error {
-	if _, err := p.shell(ctx, nodes[0], scenario.WebManifest(), "kubectl apply -f -"); err != nil {
+	if _, err := p.shell(ctx, nodes[0], harness.WebManifest(), "kubectl apply -f -"); err != nil {
 		return err
 	}
 	_, err := p.shell(ctx, nodes[0], "", "kubectl scale deployment/web --replicas="+s.object)

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/testbed/caller"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 // clients send requests to the web service continuously, from outside the cluster.
@@ -19,7 +19,7 @@ type clients struct {
 	lastFailure    time.Time // start of the last failed request
 }
 
-func newClients(b *scenario.Bed) (c *clients, err error) {
+func newClients(b *harness.Bed) (c *clients, err error) {
 	c = &clients{}
 	c.crowd, err = b.WebClients(c.count)
 	return c, err

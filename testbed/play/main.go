@@ -37,7 +37,7 @@ import (
 
 	"github.com/mootkube/moot/node/dashboard"
 	"github.com/mootkube/moot/testbed"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 const (
@@ -237,11 +237,11 @@ func (set settings) run(ctx context.Context, name string, script *script) error 
 	go func() { served <- server.Serve(listener) }()
 	_, _ = fmt.Fprintf(os.Stdout, "%s: %s\nWatch in a browser: http://%s\nStarting %d nodes …\n", name, script.About, listener.Addr(), nodes)
 
-	o := scenario.Options{Bin: bin, Nodes: nodes, Disk: int64(script.Disk), Older: script.older(), Out: io.Discard, Patience: patience, Logs: set.logs}
+	o := harness.Options{Bin: bin, Nodes: nodes, Disk: int64(script.Disk), Older: script.older(), Out: io.Discard, Patience: patience, Logs: set.logs}
 	if set.verbose {
 		o.Progress = os.Stderr
 	}
-	err = scenario.Run(ctx, o, func(ctx context.Context, b *scenario.Bed) error {
+	err = harness.Run(ctx, o, func(ctx context.Context, b *harness.Bed) error {
 		err := perform(ctx, b, story, script.Steps)
 		if ctx.Err() != nil {
 			err = nil // the error was caused by the interruption
@@ -274,7 +274,7 @@ func title(s string) string {
 }
 
 // perform plays the steps while the cluster is watched.
-func perform(ctx context.Context, b *scenario.Bed, story *story, steps []step) error {
+func perform(ctx context.Context, b *harness.Bed, story *story, steps []step) error {
 	c, err := newClients(b)
 	if err != nil {
 		return err

@@ -13,14 +13,14 @@ import (
 
 	"github.com/mootkube/moot/node/dashboard"
 	"github.com/mootkube/moot/testbed"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 const patience = 3 * time.Minute // timeout for commands, and default for conditions
 
 // player runs a script against a cluster and records the story.
 type player struct {
-	bed          *scenario.Bed
+	bed          *harness.Bed
 	clients      *clients
 	startClients func()
 	watcher      *watcher

@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"github.com/mootkube/moot/node/dashboard"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 func seeing(views ...nodeView) *player {
-	p := &player{bed: &scenario.Bed{}, before: views}
+	p := &player{bed: &harness.Bed{}, before: views}
 	for _, v := range views {
 		p.bed.Nodes = append(p.bed.Nodes, v.Name)
 	}

@@ -12,7 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/cluster/consistency"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 // soak holds the flags of the soak command.
@@ -75,13 +76,13 @@ func (set soak) run(ctx context.Context) (err error) {
 			err = errors.Join(err, os.RemoveAll(calls))
 		}
 	}()
-	o := scenario.Options{Bin: bin, Nodes: set.nodes, Out: os.Stdout, Patience: patience, Logs: calls}
-	return scenario.Run(ctx, o, func(ctx context.Context, b *scenario.Bed) error {
-		err := b.Soak(ctx, time.Duration(set.hours*float64(time.Hour)), set.seed)
+	o := harness.Options{Bin: bin, Nodes: set.nodes, Out: os.Stdout, Patience: patience, Logs: calls}
+	return harness.Run(ctx, o, func(ctx context.Context, b *harness.Bed) error {
+		err := consistency.Soak(ctx, b, time.Duration(set.hours*float64(time.Hour)), set.seed)
 		if err == nil || ctx.Err() != nil {
 			return ctx.Err()
 		}
-		if failed := b.Archive(ctx, set.archive); failed != nil {
+		if failed := consistency.Archive(ctx, b, set.archive); failed != nil {
 			kept = true
 			return errors.Join(err, fmt.Errorf("archive the failed run: %w; the logs and calls are in %s", failed, calls))
 		}

@@ -15,7 +15,7 @@ import (
 
 	"github.com/mootkube/moot/node/dashboard"
 	"github.com/mootkube/moot/testbed"
-	"github.com/mootkube/moot/testbed/scenario"
+	"github.com/mootkube/moot/testbed/harness"
 )
 
 const (
@@ -36,7 +36,7 @@ type nodeView struct {
 
 // watcher polls the cluster from outside, through each node's own status and API.
 type watcher struct {
-	bed *scenario.Bed
+	bed *harness.Bed
 
 	mu    sync.Mutex
 	last  []nodeView
@@ -44,7 +44,7 @@ type watcher struct {
 	more  chan struct{} // closed by the next poll
 }
 
-func newWatcher(b *scenario.Bed) *watcher { return &watcher{bed: b, more: make(chan struct{})} }
+func newWatcher(b *harness.Bed) *watcher { return &watcher{bed: b, more: make(chan struct{})} }
 
 // run polls until ctx ends, and calls see with each result.
 func (w *watcher) run(ctx context.Context, see func([]nodeView)) error {
