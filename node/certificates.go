@@ -71,7 +71,7 @@ func checkCertificates(s *control.Status, dir string, now time.Time) (found []he
 		case e.File == pki.PeersFile:
 			advice = "run moot keys rotate on one node"
 		case e.Authority:
-			advice = "renew it on all nodes, see https://github.com/mootkube/moot/blob/main/docs/security.md#renew-the-kubernetes-cas"
+			advice = "renew it on all nodes, see \"Renew the Kubernetes CAs\" in docs/security.md"
 		}
 		warn(path, e.At, advice)
 	}

@@ -127,7 +127,7 @@ func TestWarnExpiring(t *testing.T) {
 		}
 		got := warnExpiring(dir, started.Add(7*365*day), time.Now())
 		want := []string{
-			"peers.pem expires on 2036-11-28: run moot keys rotate", "/ca.crt expires on 2036-11-28: renew it on all nodes, see https://",
+			"peers.pem expires on 2036-11-28: run moot keys rotate", "/ca.crt expires on 2036-11-28: renew it on all nodes, see ",
 			"/front-proxy-ca.crt expires on 2036-11-28: renew", "API server expires on 2036-11-28: restart this node's daemon",
 		}
 		if len(got) != len(want) {
