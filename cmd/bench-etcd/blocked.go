@@ -18,13 +18,14 @@ type event struct {
 	name   string
 	leader bool                 // it happens to the leader, else to a follower
 	end    func(*process) error // nil: nothing happens
+	goal   time.Duration        // the longest wait; 0 for none
 }
 
 var events = []event{
-	{"nothing", false, nil},
-	{"the leader is killed", true, (*process).kill},
-	{"the leader is stopped", true, (*process).end},
-	{"a follower is killed", false, (*process).kill},
+	{"nothing", false, nil, 0},
+	{"the leader is killed", true, (*process).kill, 1500 * time.Millisecond},
+	{"the leader is stopped", true, (*process).end, 300 * time.Millisecond},
+	{"a follower is killed", false, (*process).kill, 0},
 }
 
 // kill ends a member as a crash would.
@@ -67,6 +68,7 @@ func compareBlocked(ctx context.Context, s settings) (err error) {
 	fmt.Printf("%s; %d processors; load before: %s\n\n", time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), busy)
 	fmt.Println("| what happens | Moot | etcd | ratio | writes failed, Moot | etcd |")
 	fmt.Println("|---|---:|---:|---:|---:|---:|")
+	var missed []error
 	for _, e := range events {
 		var gaps [2][]time.Duration
 		var failed [2]int
@@ -82,8 +84,11 @@ func compareBlocked(ctx context.Context, s settings) (err error) {
 		}
 		fmt.Printf("| %s | %s | %s | %.2f | %d | %d |\n", e.name, spread(gaps[0]), spread(gaps[1]),
 			float64(median(gaps[0]))/float64(median(gaps[1])), failed[0], failed[1])
+		if e.goal > 0 && median(gaps[0]) > e.goal {
+			missed = append(missed, fmt.Errorf("missed a goal: when %s, writes wait longer than %s", e.name, e.goal))
+		}
 	}
-	return nil
+	return errors.Join(missed...)
 }
 
 func median(all []time.Duration) time.Duration {

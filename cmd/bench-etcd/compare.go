@@ -15,6 +15,7 @@ import (
 // load is one row of the tables.
 type load struct {
 	name string
+	goal float64 // the least ratio to etcd's operations a second; 0 for none
 	run  func(ctx context.Context, v *server) (*measure, error)
 }
 
@@ -56,6 +57,7 @@ func compare(ctx context.Context, s settings) (err error) {
 		time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), sync, busy, s.rounds, s.period)
 	fmt.Println("| load | | op/s | p50 | p99 | server CPU per op |")
 	fmt.Println("|---|---|---:|---:|---:|---:|")
+	var missed []error
 	for _, l := range loads(s) {
 		if !strings.Contains(l.name, s.only) {
 			continue
@@ -72,6 +74,9 @@ func compare(ctx context.Context, s settings) (err error) {
 			}
 		}
 		printRow(l.name, servers, results)
+		if ratio := summarise(results[0]).perSecond / summarise(results[1]).perSecond; ratio < l.goal {
+			missed = append(missed, fmt.Errorf("missed a goal: %s reaches %.2f times etcd's rate, not %.1f", l.name, ratio, l.goal))
+		}
 	}
 	fmt.Println()
 	for _, v := range servers[:2] {
@@ -86,18 +91,22 @@ func compare(ctx context.Context, s settings) (err error) {
 			fmt.Printf("Member %d of %s holds %d MB of memory at the end, %d MB of it anonymous.\n", p.number, v.name, all, own)
 		}
 	}
-	return nil
+	return errors.Join(missed...)
 }
 
 func loads(s settings) []load {
 	var out []load
 	for _, clients := range s.clients {
-		out = append(out, load{fmt.Sprintf("optimistic put, %d clients", clients), func(ctx context.Context, v *server) (*measure, error) {
+		goal := 0.0
+		if clients >= 16 {
+			goal = 1.5
+		}
+		out = append(out, load{fmt.Sprintf("optimistic put, %d clients", clients), goal, func(ctx context.Context, v *server) (*measure, error) {
 			return writes(ctx, v, clients, s.period)
 		}})
 	}
 	read := func(name string, clients int, op operation) {
-		out = append(out, load{fmt.Sprintf("%s, %d clients", name, clients), func(ctx context.Context, v *server) (*measure, error) {
+		out = append(out, load{fmt.Sprintf("%s, %d clients", name, clients), 1.2, func(ctx context.Context, v *server) (*measure, error) {
 			return drive(ctx, v, clients, s.period, op)
 		}})
 	}

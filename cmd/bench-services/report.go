@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -60,4 +61,18 @@ func thousands(n int) string {
 		return fmt.Sprint(n)
 	}
 	return fmt.Sprintf("%s,%03d", thousands(n/1000), n%1000)
+}
+
+// missedGoals returns an error for each row in which eBPF adds more than 2 µs to a connect.
+func missedGoals(rows []row) (missed error) {
+	for _, r := range rows {
+		for _, f := range r.sides {
+			for place, name := range places {
+				if over := f.from[place].over; f.side.name == ebpf && len(over) > 0 && median(over) > 2*time.Microsecond {
+					missed = errors.Join(missed, fmt.Errorf("missed a goal: with %d Services, eBPF adds %s to a connect from a %s", r.services, median(over), name))
+				}
+			}
+		}
+	}
+	return missed
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io"
 	"os"
 	"strings"
 	"testing"
@@ -110,7 +111,10 @@ func TestReport(t *testing.T) {
 		starts: map[string][]startResult{startEmpty: {{Node: 4 * time.Second}}},
 	}}
 	var out strings.Builder
-	if err := report(&out, []*side{ours, theirs}); err != nil {
+	if err := report(io.Discard, []*side{ours, theirs}, map[string]float64{"runs": -1}); err == nil || strings.Count(err.Error(), "missed a goal") != 1 {
+		t.Errorf("a goal that Moot misses: %v", err)
+	}
+	if err := report(&out, []*side{ours, theirs}, nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{

@@ -29,11 +29,14 @@ func compare(ctx context.Context, s settings) error {
 			fmt.Fprintf(os.Stderr, "round %d of %d: %s\n", i+1, s.rounds, side.name)
 			if err := side.round(ctx, s, i == s.rounds-1); err != nil {
 				// What the other rounds have found is still worth printing.
-				return errors.Join(err, report(os.Stdout, sides))
+				return errors.Join(err, report(os.Stdout, sides, nil))
 			}
 		}
 	}
-	return report(os.Stdout, sides)
+	if !s.goals {
+		return report(os.Stdout, sides, nil)
+	}
+	return report(os.Stdout, sides, goals())
 }
 
 func prepare(s settings) ([]*side, error) {

@@ -50,6 +50,7 @@ type settings struct {
 	objects  int
 	size     int
 	heavyUse bool
+	goals    bool
 	idle     time.Duration
 	profiles string
 	skip     string
@@ -113,6 +114,7 @@ func parse(args []string) (settings, error) {
 	flags.IntVar(&s.batches, "batches", 1, "batches in a round")
 	flags.IntVar(&s.objects, "objects", 1000, "ConfigMaps while idle")
 	flags.IntVar(&s.size, "size", 1024, "bytes in each of these ConfigMaps")
+	flags.BoolVar(&s.goals, "goals", false, "fail if Moot misses a goal for an idle machine with ten pods")
 	flags.BoolVar(&s.heavyUse, "heavy-use", false, "after the idle time, use the API heavily and measure the idle node again")
 	flags.DurationVar(&s.idle, "idle", time.Minute, "how long to look at an idle node; 0 leaves it out")
 	flags.StringVar(&s.profiles, "profiles", "", "directory for CPU and heap profiles of moot")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -11,8 +12,8 @@ import (
 )
 
 // report prints the tables, with a column for each side and one for their ratio.
-func report(w io.Writer, sides []*side) error {
-	t := &table{w: w, sides: sides}
+func report(w io.Writer, sides []*side, goals map[string]float64) error {
+	t := &table{w: w, sides: sides, goals: goals}
 	t.head("Start of the daemon, medians over rounds")
 	for _, kind := range []string{startEmpty, startRestart, startReboot} {
 		t.seconds(kind+": API ready", func(s *side) []time.Duration {
@@ -29,7 +30,17 @@ func report(w io.Writer, sides []*side) error {
 	t.podRows()
 	t.head("Idle, with pods and objects")
 	t.idleRows()
-	return t.err
+	return errors.Join(t.err, t.missed)
+}
+
+// goals returns the highest values that Moot may have on an idle machine with ten pods, by the label
+// of their row.
+func goals() map[string]float64 {
+	return map[string]float64{
+		startEmpty + ": node Ready": 5, startRestart + ": node Ready": 3, startReboot + ": node Ready": 3,
+		"apply to Running, p50": 0.8, "apply to Running, slowest": 1.5, "batch: apply to the last Running": 3,
+		"daemons, anonymous memory": 180, "one shim, anonymous memory, median": 6, "daemons, CPU of one core": 2,
+	}
 }
 
 func (t *table) podRows() {
@@ -109,9 +120,11 @@ func (t *table) idleRows() {
 
 // table writes Markdown and keeps the first error.
 type table struct {
-	w     io.Writer
-	sides []*side
-	err   error
+	w      io.Writer
+	sides  []*side
+	err    error
+	goals  map[string]float64
+	missed error
 }
 
 func (t *table) print(format string, args ...any) {
@@ -142,6 +155,9 @@ func (t *table) row(label, unit string, of func(*side) (float64, bool)) {
 			continue
 		}
 		values = append(values, v)
+		if goal, has := t.goals[label]; has && s.name == "moot" && v > goal {
+			t.missed = errors.Join(t.missed, fmt.Errorf("missed a goal: %s is %s %s, not %s", label, format(v), unit, format(goal)))
+		}
 		t.print(" %s |", strings.TrimSpace(format(v)+" "+unit))
 	}
 	if len(t.sides) == 2 {
