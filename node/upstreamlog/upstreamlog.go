@@ -56,8 +56,11 @@ func isFalseAlarm(record slog.Record) bool {
 		{"The manifest file is empty, ignoring.", ""},
 		// At the first start, the API server writes to this namespace while it creates it.
 		{"", `namespaces "kube-system" not found`},
-		// The kubelet has not registered its Node yet.
-		{`Failed to initialize CSINode: error updating CSINode annotation: timed out waiting for the condition; caused by: nodes "`, ""},
+		// The kubelet retries these while it registers its Node, and reports it if it gives up.
+		{"Failed to initialize CSINode: error updating", ""},
+		{"Error updating node status, will retry", "not found"},
+		// The leader has renewed this node's Lease meanwhile.
+		{"Failed to update lease", "the object has been modified"},
 		// A controller's cache does not have the controller's own last write yet.
 		{"Unhandled Error", "is not as new as written version"},
 		// After a boot, the kubelet looks for the cgroups of pods before it creates them.

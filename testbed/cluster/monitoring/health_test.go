@@ -31,7 +31,6 @@ func says(b *harness.Bed, node, command string, texts ...string) harness.Step {
 
 const metrics = "kubectl get --raw /metrics | grep ^moot_"
 
-// It is the first test, so its cluster has seen no fault.
 func TestHealthyCluster(t *testing.T) {
 	cluster.Quick(t, 2, func(ctx context.Context, b *harness.Bed) error {
 		for _, node := range b.Nodes {
@@ -40,13 +39,25 @@ func TestHealthyCluster(t *testing.T) {
 				says(b, node, "kubectl wait --for=condition=MootHealthy node/"+node, "exit 0"),
 				says(b, node, metrics, fmt.Sprintf(`moot_members{state="alive"} %d`, len(b.Nodes)), "moot_side_primary 1", "moot_write_duration_seconds_count"))
 			status, statusErr := b.On(ctx, node, nil, "moot", "status")
-			var log strings.Builder
-			if err := errors.Join(err, statusErr, b.Logs(ctx, node, &log, false)); err != nil {
+			if err := errors.Join(err, statusErr); err != nil {
 				return err
 			}
 			b.Printf("%s", status)
 			if limit := 14 + len(b.Nodes); strings.Count(status, "\n") >= limit {
 				t.Errorf("the status of %s has more than %d lines", node, limit)
+			}
+		}
+		return nil
+	})
+}
+
+// This is not a quick test, because upstream logs timeouts as errors on a busy machine.
+func TestHealthyStartLogsNoError(t *testing.T) {
+	cluster.Full(t, harness.Options{Nodes: 3}, func(ctx context.Context, b *harness.Bed) error {
+		for _, node := range b.Nodes {
+			var log strings.Builder
+			if err := errors.Join(says(b, node, "moot status --check", "exit 0")(ctx), b.Logs(ctx, node, &log, false)); err != nil {
+				return err
 			}
 			for line := range strings.Lines(log.String()) {
 				if strings.Contains(line, "level=ERROR") {
