@@ -38,6 +38,7 @@ type link struct {
 	vector   crdt.Vector // the peer's last known version vector
 	digest   string      // of the peer's content
 	digestOf crdt.Vector // the version vector that digest belongs to
+	differs  bool        // the last digests that belonged to the same version vector differed
 
 	// Used by the membership loop.
 	seen   uint64        // the value of heard at the last check

@@ -74,6 +74,7 @@ func (a *Agent) digest() (string, crdt.Vector) {
 // Status returns this node's view of the cluster.
 func (a *Agent) Status() Status {
 	digest, vector := a.digest()
+	exact := digest
 	if vector == nil {
 		digest, vector = a.cfg.Store.Digest(), a.cfg.Store.Vector()
 	}
@@ -96,7 +97,7 @@ func (a *Agent) Status() Status {
 	for _, m := range a.Members() {
 		ms := MemberStatus{Member: m}
 		if !m.Self {
-			a.link(m.Name).report(&ms, vector, digest)
+			a.link(m.Name).report(&ms, vector, exact)
 			ms.Acked = a.exchange.Acks.Acked(m.Name)
 		}
 		s.Members = append(s.Members, ms)
@@ -111,7 +112,7 @@ func clocksApart(offset time.Duration) bool { return offset.Abs() > 5*time.Minut
 // ClocksApart reports whether the member's clock and this node's are far apart.
 func (s *MemberStatus) ClocksApart() bool { return clocksApart(s.ClockOffset) }
 
-// report fills in s from the link's state.
+// report fills in s from the link's state. digest belongs to own, or is empty.
 func (l *link) report(s *MemberStatus, own crdt.Vector, digest string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -119,6 +120,9 @@ func (l *link) report(s *MemberStatus, own crdt.Vector, digest string) {
 	s.Follows, s.Followed = l.connected, l.followers > 0
 	s.LastContact, s.Error = l.contact, l.err
 	s.Digest, s.NoPings = l.digest, l.pingsLost && s.State == StateAlive
-	s.Differs = l.digest != "" && l.digest != digest && maps.Equal(l.digestOf, own)
+	if digest != "" && l.digest != "" && maps.Equal(l.digestOf, own) {
+		l.differs = l.digest != digest
+	}
+	s.Differs = l.differs && s.Live()
 	s.RoundTrip, s.ClockOffset, s.OffsetBound = l.roundTrip, l.offset, l.roundTrip/2
 }
