@@ -80,7 +80,7 @@ func (l *leader) lead(ctx context.Context, r roster) error {
 	if err != nil {
 		return err
 	}
-	l.agent.cfg.Log.Info("primary component formed", "members", names(record.Newest().Members), "absent", names(record.Absent), "term", ballot.Number)
+	l.agent.cfg.Log.Info("primary component formed", "members", names(record.Newest().Members), "absent", names(record.Absent), "ballot", ballot.Number)
 	return l.renew(ctx, r, record, promises, accepted)
 }
 

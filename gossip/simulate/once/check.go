@@ -53,10 +53,10 @@ func Check(cfg Config) Result {
 
 func (m *model) initial() *state {
 	s, all := &state{}, only(m.Nodes)-1
-	r := record{content: m.attempt(proposal{answers: answers{present: all}, registered: all}), term: 2}
+	r := record{content: m.attempt(proposal{answers: answers{present: all}, registered: all}), ballot: 2}
 	for i := range s.nodes {
 		if s.nodes[i].status = removed; all.has(i) {
-			s.nodes[i] = node{record: record{r.content, r.term, true}, promised: r.term, stream: stream{attempt: r, members: all}}
+			s.nodes[i] = node{record: record{r.content, r.ballot, true}, promised: r.ballot, stream: stream{attempt: r, members: all}}
 		}
 	}
 	s.nodes[0].lead.phase, s.nodes[0].disarmed = renewing, m.needsNoLease(s, 0)
@@ -83,7 +83,7 @@ func (m *model) successors(s *state, found func(name string, nodes set, next *st
 func (s *state) forget() {
 	for i := range s.nodes {
 		n := &s.nodes[i]
-		if n.stream.request != accepting && n.lead.phase != askingWitness && n.record.term == n.promised {
+		if n.stream.request != accepting && n.lead.phase != askingWitness && n.record.ballot == n.promised {
 			n.stream.attempt = record{}
 		}
 		connected := s.connected(i)

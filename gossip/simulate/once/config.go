@@ -85,7 +85,7 @@ const (
 type Property string
 
 // The properties. Undisturbed is checked if planned stops are the only faults. Elections and
-// terms are then faster than a lease.
+// ballots are then faster than a lease.
 const (
 	RunsOnce    Property = "the identity runs on at most one node that is not overdue"
 	OnePrimary  Property = "at most one component can confirm leases"

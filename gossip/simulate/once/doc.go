@@ -9,7 +9,7 @@
 //
 // There is no clock. One step, the timeout of a node, says that every lease that could start
 // from its answers so far has ended. A leader counts an absent node as expired if that has
-// happened since each present member last answered in a term that involved the node.
+// happened since each present member last answered in a ballot that involved the node.
 //
 // A lease that the leader gives directly to a fence ends in a step of its own, and every leader waits
 // for that. Reading the fence's clock, confirming and renewing are one step.
@@ -20,7 +20,7 @@
 // # Search
 //
 // [Check] visits the states breadth first in the calling goroutine, so a trace is the shortest.
-// It needs about 500 bytes for each state. Terms are an order rather than numbers, and a new one
+// It needs about 500 bytes for each state. Ballots are an order rather than numbers, and a new one
 // may come anywhere after those that its members know. Repairs do not count as faults.
 //
 // # Limits

@@ -22,7 +22,7 @@ func (m *model) protocol(s *state, step emit) {
 			continue
 		}
 		m.renewFences(s, i, step)
-		if m.termIsDue(s, i) {
+		if m.ballotIsDue(s, i) {
 			m.startTerm(s, i, step)
 		}
 		switch {
@@ -46,8 +46,8 @@ func (m *model) protocol(s *state, step emit) {
 	}
 }
 
-// termIsDue reports whether a node starts a term. Any node may on a side without a leader.
-func (m *model) termIsDue(s *state, i int) bool {
+// ballotIsDue reports whether a node starts a ballot. Any node may on a side without a leader.
+func (m *model) ballotIsDue(s *state, i int) bool {
 	n, present := &s.nodes[i], s.reachable(i)
 	switch {
 	case n.lead.phase == idle:
@@ -79,13 +79,13 @@ func (m *model) holdVote(s *state, present set) (base record, v verdict) {
 	for i := range present.all() {
 		base = newest(base, s.nodes[i].record)
 	}
-	if v = m.vote(ballot{base.content, s.disks, present, s.registered()}); !v.won || !v.tie {
+	if v = m.vote(election{base.content, s.disks, present, s.registered()}); !v.won || !v.tie {
 		return base, v
 	}
 	if m.follows(ReadWitness) {
 		base = newest(base, s.witness)
 	}
-	v = m.vote(ballot{base.content, s.disks, present, s.registered()})
+	v = m.vote(election{base.content, s.disks, present, s.registered()})
 	v.won, v.tie = v.won && !s.witnessDown, true
 	return base, v
 }
@@ -105,19 +105,19 @@ func (m *model) startTerm(s *state, leader int, step emit) {
 	}
 	listed := m.listed(s, present) &^ present
 	content := m.attempt(proposal{a, base.content, s.disks, s.registered(), m.expired(s, present), listed, listed & s.where((*node).holds), leader})
-	lead := leadership{phase: askingWitness, seen: s.witness.term, parked: present & s.where((*node).parks)}
-	known, highest := base.term, s.witness.term
+	lead := leadership{phase: askingWitness, seen: s.witness.ballot, parked: present & s.where((*node).parks)}
+	known, highest := base.ballot, s.witness.ballot
 	for i := range s.nodes {
 		if highest = max(highest, s.nodes[i].promised); present.has(i) {
 			known = max(known, s.nodes[i].promised)
 		}
 	}
 	for t := known + 1; t <= highest+1; t += 2 {
-		step("start a term", only(leader), func(s *state) {
+		step("start a ballot", only(leader), func(s *state) {
 			for i := range present.all() {
 				n := &s.nodes[i]
 				n.promised, n.lead = t, leadership{}
-				n.stream = stream{attempt: record{content: content, term: t}, members: present, leaving: n.leaving, pins: m.reportsPin(n)}
+				n.stream = stream{attempt: record{content: content, ballot: t}, members: present, leaving: n.leaving, pins: m.reportsPin(n)}
 				if v.fenced.has(i) && m.follows(RevokeFenced) {
 					n.direct = false
 					m.fence(s, i)
@@ -133,7 +133,7 @@ func (m *model) startTerm(s *state, leader int, step emit) {
 
 func (m *model) askWitness(s *state, leader int) {
 	n := &s.nodes[leader]
-	if s.witnessDown || s.witness.term != n.lead.seen && m.follows(CompareAndSwap) {
+	if s.witnessDown || s.witness.ballot != n.lead.seen && m.follows(CompareAndSwap) {
 		n.lead = leadership{}
 		return
 	}
@@ -261,7 +261,7 @@ func (m *model) timeOut(s *state, i int) {
 		return
 	}
 	if n.holds() && !n.disarmed && n.record.formed && m.TieBreaker == primary.TieLeader && m.Faults&Removal == 0 {
-		s.needless = !m.vote(ballot{n.record.content, s.disks, s.registered() &^ only(i), s.registered()}).won
+		s.needless = !m.vote(election{n.record.content, s.disks, s.registered() &^ only(i), s.registered()}).won
 	}
 	m.fence(s, i)
 }

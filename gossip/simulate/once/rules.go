@@ -11,10 +11,10 @@ import (
 // model translates between compact states and the rules of package primary.
 type model struct {
 	Config
-	contents []primary.Record // without Term and Formed
+	contents []primary.Record // without Ballot and Formed
 	indexes  map[string]uint16
 
-	vote      func(ballot) verdict
+	vote      func(election) verdict
 	attempt   func(proposal) uint16
 	form      func(uint16) uint16
 	grants    func(grantRequest) bool
@@ -57,7 +57,7 @@ func (m *model) index(r primary.Record) uint16 {
 
 func newest(a, b record) record {
 	expand := func(r record) primary.Record {
-		return primary.Record{Ballot: primary.Ballot{Number: uint64(r.term)}, Formed: r.formed}
+		return primary.Record{Ballot: primary.Ballot{Number: uint64(r.ballot)}, Formed: r.formed}
 	}
 	if expand(b).Newer(expand(a)) {
 		return b
@@ -114,7 +114,7 @@ func (a answers) reports(d disks) (reports []primary.Report) {
 	return reports
 }
 
-type ballot struct {
+type election struct {
 	base                uint16
 	disks               disks
 	present, registered set
@@ -125,7 +125,7 @@ type verdict struct {
 	fenced   set  // they are revoked if they hold the identity
 }
 
-func (m *model) decideVote(b ballot) verdict {
+func (m *model) decideVote(b election) verdict {
 	base, registered := m.contents[b.base], b.disks.members(b.registered)
 	var v verdict
 	for i := range b.present.all() {

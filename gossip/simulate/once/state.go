@@ -26,14 +26,14 @@ func (s set) all() iter.Seq[int] {
 	}
 }
 
-// term is an even number between steps, which leaves room to insert a new term anywhere. Zero means
-// no term.
-type term uint8
+// ballot is an even number between steps, which leaves room to insert a new ballot anywhere. Zero means
+// no ballot.
+type ballot uint8
 
 // record stands for a primary.Record.
 type record struct {
 	content uint16 // index in model.contents
-	term    term
+	ballot  ballot
 	formed  bool
 }
 
@@ -49,7 +49,7 @@ const (
 	removed
 )
 
-// phase is the stage of a term. It also gives the kind of the requests in that stage.
+// phase is the stage of a ballot. It also gives the kind of the requests in that stage.
 type phase uint8
 
 const (
@@ -59,7 +59,7 @@ const (
 	renewing
 )
 
-// stream is a member's connection with the leader of the term that it has promised.
+// stream is a member's connection with the leader of the ballot that it has promised.
 type stream struct {
 	attempt record
 	members set
@@ -73,18 +73,18 @@ type stream struct {
 // leadership is a leader's in-memory state, apart from its own stream.
 type leadership struct {
 	phase   phase
-	seen    term // the term read from the witness
-	waiting set  // members that have not answered yet
-	holders set  // members that run the identity, according to their last answers
-	pinners set  // members that report a pin, likewise
-	parked  set  // parked members, according to their promises
+	seen    ballot // the ballot read from the witness
+	waiting set    // members that have not answered yet
+	holders set    // members that run the identity, according to their last answers
+	pinners set    // members that report a pin, likewise
+	parked  set    // parked members, according to their promises
 }
 
 type node struct {
 	record   record
 	stream   stream
 	lead     leadership
-	promised term
+	promised ballot
 	status   status
 
 	leaving, left    bool
@@ -158,29 +158,29 @@ func (s *state) reachable(i int) set {
 	return s.side(i) & s.where(func(n *node) bool { return n.status == up })
 }
 
-// connected returns the nodes that have a stream in the term that a node has promised.
+// connected returns the nodes that have a stream in the ballot that a node has promised.
 func (s *state) connected(i int) set {
 	return s.where(func(n *node) bool { return n.stream.members != 0 && n.promised == s.nodes[i].promised })
 }
 
-// served reports whether a node's term has a leader and all members are connected.
+// served reports whether a node's ballot has a leader and all members are connected.
 func (s *state) served(i int) bool {
 	members := s.nodes[i].stream.members
 	return members&s.leaders() != 0 && s.connected(i)&s.reachable(i) == members
 }
 
-// renumber keeps only the order of the terms.
+// renumber keeps only the order of the ballots.
 func (s *state) renumber() {
-	terms := [4*maxNodes + 1]*term{&s.witness.term}
+	ballots := [4*maxNodes + 1]*ballot{&s.witness.ballot}
 	for i := range s.nodes {
 		n := &s.nodes[i]
-		terms[4*i+1], terms[4*i+2], terms[4*i+3], terms[4*i+4] = &n.promised, &n.record.term, &n.stream.attempt.term, &n.lead.seen
+		ballots[4*i+1], ballots[4*i+2], ballots[4*i+3], ballots[4*i+4] = &n.promised, &n.record.ballot, &n.stream.attempt.ballot, &n.lead.seen
 	}
 	used := uint64(1)
-	for _, t := range terms {
+	for _, t := range ballots {
 		used |= 1 << *t
 	}
-	for _, t := range terms {
-		*t = term(2 * bits.OnesCount64(used&(1<<*t-1)))
+	for _, t := range ballots {
+		*t = ballot(2 * bits.OnesCount64(used&(1<<*t-1)))
 	}
 }
