@@ -56,9 +56,12 @@ func checkDisk(disk control.DiskStatus, dir string, canWrite func(patience time.
 }
 
 func checkRunOnce(s *control.RunOnceStatus) []health.Condition {
-	found := health.Each(health.FenceFails, s.Warnings...)
+	found := health.Each(health.FenceFails, s.FenceProblems...)
+	if shared := s.Warnings[:len(s.Warnings)-len(s.FenceProblems)]; len(shared) > 0 {
+		found = append(found, health.New(health.WitnessFails, "tie-breaker", strings.Join(shared, "; ")))
+	}
 	if s.Enforced && !s.Primary {
-		found = append(found, health.New(health.NotPrimary, "side", "this side is not primary, so StatefulSets and Jobs do not run here: "+s.Why))
+		found = append(found, health.New(health.NotPrimary, "side", "this side is not primary, so it runs only pinned run-once pods: "+s.Why))
 	}
 	if len(s.Frozen) > 0 {
 		found = append(found, health.New(health.PodsFrozen, "pods", "the run lease has ended, and these pods are frozen: "+strings.Join(s.Frozen, ", ")))
@@ -75,10 +78,14 @@ func checkMembers(members []gossip.MemberStatus) (found []health.Condition) {
 				found = append(found, health.New(code, m.Name, m.Name+" "+what))
 			}
 		}
-		report(m.State == gossip.StateDead, health.MemberDead, "does not answer")
-		report(m.State == gossip.StateStalled, health.MemberStalled, "is stalled: its pods run, but its daemon does not answer")
+		cause := ""
+		if m.Error != "" {
+			cause = ": " + m.Error
+		}
+		report(m.State == gossip.StateDead, health.MemberDead, "does not answer"+cause)
+		report(m.State == gossip.StateStalled, health.MemberStalled, "is stalled: its pods run, but its daemon does not answer"+cause)
 		report(m.Live() && m.ClocksApart(), health.ClocksApart, fmt.Sprintf("has a clock that differs from this node's by %s", m.ClockOffset.Abs().Round(time.Second)))
-		report(m.State == gossip.StateAlive && m.Error != "", health.ReplicationFails, "does not replicate with this node: "+m.Error)
+		report(m.State == gossip.StateAlive && m.Error != "", health.ReplicationFails, "does not replicate with this node"+cause)
 		report(m.Differs, health.ReplicasDiffer, "has applied the same changes but has different content: "+m.Digest)
 		if m.RunsOlderVersion() {
 			older = append(older, m.Name)
@@ -88,11 +95,11 @@ func checkMembers(members []gossip.MemberStatus) (found []health.Condition) {
 		}
 	}
 	if len(older) > 0 {
-		found = append(found, health.New(health.MemberOlder, "", "older version of moot on "+strings.Join(older, ", ")).WithRemedy(
+		found = append(found, health.New(health.MemberOlder, "members", "older version of moot on "+strings.Join(older, ", ")).WithRemedy(
 			"upgrade it. Until then two conflicting updates through different nodes may both succeed; moot conflicts lists the one that was not kept"))
 	}
 	if len(noPings) > 0 {
-		found = append(found, health.New(health.FenceUnreachable, "",
+		found = append(found, health.New(health.FenceUnreachable, "members",
 			"the fence on "+strings.Join(noPings, ", ")+" does not answer pings, so a stalled daemon there counts as a dead machine"))
 	}
 	return found
@@ -115,5 +122,5 @@ func checkIsolation(members []gossip.MemberStatus, at netip.AddrPort, now time.T
 		return nil
 	}
 	return []health.Condition{health.New(health.Isolated, "", "no other member answers at its last address").WithRemedy(fmt.Sprintf(
-		"if their addresses changed, restart them with --join %s, or restart this node with --join and the new address of one of them", at))}
+		"check the network, and start the other members; if their addresses changed, restart them with --join %s, or restart this node with --join and the new address of one of them", at))}
 }

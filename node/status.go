@@ -90,8 +90,8 @@ func (b *board) read(ctx context.Context) (s control.Status) {
 	return s
 }
 
-// repeatAsText fills in the fields in which version 0.2 reported problems. Scripts may rely on
-// what they do not list, such as dead members.
+// repeatAsText fills in the fields in which version 0.2 reported problems. Other conditions stay
+// out, because scripts may treat any warning as a failure.
 func repeatAsText(s *control.Status) {
 	for _, c := range s.Conditions {
 		switch c.Code {
@@ -101,7 +101,8 @@ func repeatAsText(s *control.Status) {
 			s.Advice = c.Message + "; " + c.Remedy
 		case health.CertificateExpiring, health.RestartNeeded, health.MemberOlder, health.FenceUnreachable:
 			s.Warnings = append(s.Warnings, c.Message+": "+c.Remedy)
-		case health.PoliciesNotEnforced, health.EncryptionFails, health.NodeTrafficPlain, health.FirewallBlocksPods, health.OtherPodNetwork, health.FenceFails:
+		case health.PoliciesNotEnforced, health.EncryptionFails, health.PeerNotEncrypted, health.NodeTrafficPlain,
+			health.FirewallBlocksPods, health.OtherPodNetwork, health.FenceFails, health.WitnessFails:
 			s.Warnings = append(s.Warnings, c.Message)
 		}
 	}

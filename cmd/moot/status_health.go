@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/mootkube/moot/node/control"
@@ -46,8 +47,15 @@ func liveMembers(s control.Status) (live int) {
 func judgeOlderDaemon(s *control.Status) {
 	texts := slices.Concat(s.Degraded, s.Warnings, []string{s.Advice})
 	for i := range s.Members {
-		if m := &s.Members[i]; m.State == "dead" {
-			texts = append(texts, m.Name+" does not answer")
+		switch m := &s.Members[i]; {
+		case m.Differs:
+			s.Conditions = append(s.Conditions, health.New(health.ReplicasDiffer, m.Name, m.Name+" has applied the same changes but has different content"))
+		case m.State == "dead":
+			texts = append(texts, strings.TrimSuffix(m.Name+" does not answer: "+m.Error, ": "))
+		case m.State == "alive" && m.Error != "":
+			texts = append(texts, m.Name+" does not replicate with this node: "+m.Error)
+		case m.Live() && m.ClocksApart():
+			texts = append(texts, fmt.Sprintf("%s has a clock that differs from this node's by %s", m.Name, m.ClockOffset.Abs().Round(time.Second)))
 		}
 	}
 	for _, text := range slices.DeleteFunc(texts, func(text string) bool { return text == "" }) {

@@ -53,6 +53,8 @@ func TestHealthLines(t *testing.T) {
 		// Daemons of version 0.2.
 		`{"node":"n1","reason":"starting"}`:                                          "starting: n1 is not ready yet",
 		`{"ready":true,"warnings":["old"],"members":[{"name":"n2","state":"dead"}]}`: "warning: 2 problems need attention\nwarning  old\nwarning  n2 does not answer",
+		`{"ready":true,"members":[{"name":"n2","state":"alive","differs":true}]}`: "critical: 1 problem needs attention\n" +
+			"critical n2 has applied the same changes but has different content\n         to fix it: make a backup on both nodes, and report it",
 	} {
 		var s control.Status
 		if err := json.Unmarshal([]byte(status), &s); err != nil {

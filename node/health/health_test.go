@@ -3,6 +3,8 @@ package health
 import (
 	"fmt"
 	"log/slog"
+	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -48,5 +50,21 @@ func TestKindsAreComplete(t *testing.T) {
 			t.Errorf("duplicate or incomplete: %+v", kind)
 		}
 		seen[kind.Code] = true
+	}
+}
+
+func TestEveryCodeHasAKind(t *testing.T) {
+	source, err := os.ReadFile("kinds.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	codes := regexp.MustCompile(`Code = "(\w+)"`).FindAllSubmatch(source, -1)
+	if len(codes) != len(Kinds()) {
+		t.Errorf("%d codes, but %d kinds", len(codes), len(Kinds()))
+	}
+	for _, code := range codes {
+		if kindOf(Code(code[1])).Means == "" {
+			t.Errorf("add %s to Kinds", code[1])
+		}
 	}
 }

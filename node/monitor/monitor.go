@@ -55,13 +55,13 @@ func Run(ctx context.Context, cfg Config) error {
 		return fmt.Errorf("register metrics: %w", err)
 	}
 	defer legacyregistry.Registerer().Unregister(metrics)
-	var published corev1.NodeCondition
+	var published []string
 	var compared time.Time
 	for wake.Sleep(ctx, time.Second) {
 		s := cfg.Check(ctx)
-		if want := nodeCondition(s.Conditions); s.Health != health.Starting && (want != published || time.Since(compared) > compareEvery) {
-			if err := publish(ctx, cfg.Client, cfg.Node, want); err == nil {
-				published, compared = want, time.Now()
+		if own := ownProblems(s.Conditions); s.Health != health.Starting && (!slices.Equal(own, published) || time.Since(compared) > compareEvery) {
+			if err := publish(ctx, cfg.Client, cfg.Node, nodeCondition(s.Conditions)); err == nil {
+				published, compared = own, time.Now()
 			} else if !apierrors.IsNotFound(err) && ctx.Err() == nil {
 				cfg.Log.Info("cannot update the Node's condition "+health.NodeCondition+"; retrying", "err", err)
 			}
@@ -73,6 +73,17 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 	}
 	return nil
+}
+
+// ownProblems identifies the node's own problems. Their messages change more often, for example
+// with a disk's free space, and each update of the Node is replicated.
+func ownProblems(all []health.Condition) (own []string) {
+	for _, c := range all {
+		if c.Local() {
+			own = append(own, string(c.Code)+" "+c.Subject)
+		}
+	}
+	return own
 }
 
 // nodeCondition sums up the node's own problems. It leaves out those with other members, which every

@@ -265,6 +265,7 @@ func (a *Agent) encrypt(ctx context.Context, nodes []peer) (map[string]protectio
 	}
 	protects := map[string]protection{}
 	connections, err := a.encryptor.sync(ctx, nodes)
+	a.warn(health.PeerNotEncrypted, warningsOf(connections))
 	switch {
 	case errors.Is(err, wireguard.ErrUnsupported):
 		a.warn(health.EncryptionFails, []string{"packets between pods of different nodes are not encrypted: " + err.Error()})
@@ -273,7 +274,7 @@ func (a *Agent) encrypt(ctx context.Context, nodes []peer) (map[string]protectio
 		err = fmt.Errorf("encrypt traffic to other nodes: %w", err)
 		a.warn(health.EncryptionFails, []string{err.Error()})
 	default:
-		a.warn(health.EncryptionFails, warningsOf(connections))
+		a.warn(health.EncryptionFails, nil)
 	}
 	for _, n := range nodes {
 		if connections == nil {

@@ -207,7 +207,7 @@ func TestPodsAreReachedWhereThePortIsClosed(t *testing.T) {
 	closed(true)
 	s.settle(plain)
 	s.all("port closed")
-	if w := s.nodes["n1"].problems.messages[health.EncryptionFails]; len(w) != 2 || !strings.Contains(w[0], "UDP 10.2.0.2:7444") {
+	if w := s.nodes["n1"].problems.messages[health.PeerNotEncrypted]; len(w) != 2 || !strings.Contains(w[0], "UDP 10.2.0.2:7444") {
 		t.Errorf("warnings: %q", w)
 	}
 	s.silent = true // so that the peers are added again
@@ -216,7 +216,7 @@ func TestPodsAreReachedWhereThePortIsClosed(t *testing.T) {
 	closed(false)
 	s.settle(encrypted)
 	s.all("port open")
-	if w := s.nodes["n1"].problems.messages[health.EncryptionFails]; len(w) != 0 {
+	if w := s.nodes["n1"].problems.messages[health.PeerNotEncrypted]; len(w) != 0 {
 		t.Errorf("warnings: %q", w)
 	}
 	// Blocking the port again must not cause a fallback to plaintext.

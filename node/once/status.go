@@ -17,6 +17,8 @@ type Status struct {
 	Stopped []string  `json:"stopped,omitempty"` // by the fence, as namespace/name
 	Frozen  []string  `json:"frozen,omitempty"`  // those of them that continue if they were not replaced
 	Waiting []Waiting `json:"waiting,omitempty"`
+
+	FenceProblems []string `json:"-"` // the last warnings, which concern only this node
 }
 
 // Waiting is a pod that cannot start yet.
@@ -32,7 +34,7 @@ func (p *Pods) Status() Status {
 	for _, lock := range state.Pods {
 		switch standing := p.cfg.Locks.standingOf(state, lock); {
 		case lock.Cgroup == "":
-			s.Warnings = append(s.Warnings, "the fence cannot stop pod "+lock.Identity+", which has no cgroup: leave the kubelet's cgroups-per-qos on")
+			s.FenceProblems = append(s.FenceProblems, "the fence cannot stop pod "+lock.Identity+", which has no cgroup: leave the kubelet's cgroups-per-qos on")
 		case standing == killed:
 			s.Stopped = append(s.Stopped, lock.Identity)
 		case standing == frozen:
@@ -48,13 +50,14 @@ func (p *Pods) Status() Status {
 	slices.Sort(s.Pinned)
 	s.Running += len(pins)
 	if problem := fence.Problem(p.cfg.Locks.cfg.FenceDir); problem != "" {
-		s.Warnings = append(s.Warnings, "fence: "+problem)
+		s.FenceProblems = append(s.FenceProblems, "fence: "+problem)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.failure != nil {
-		s.Warnings = append(s.Warnings, p.failure.Error())
+		s.FenceProblems = append(s.FenceProblems, p.failure.Error())
 	}
+	s.Warnings = append(s.Warnings, s.FenceProblems...)
 	for _, identity := range slices.Sorted(maps.Keys(p.waiting)) {
 		s.Waiting = append(s.Waiting, Waiting{Pod: identity, Why: p.waiting[identity]})
 	}

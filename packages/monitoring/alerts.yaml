@@ -47,7 +47,7 @@ groups:
     expr: max(moot_conflicts - moot_conflicts offset 30m) > 0
     labels: {severity: warning}
     annotations:
-      summary: Changes lost in a merge within the last 30 minutes.
+      summary: Changes were lost in a merge within the last 30 minutes.
       description: moot conflicts shows the values that were lost and kept.
   - alert: MootMetricsMissing
     expr: absent(moot_build_info)
