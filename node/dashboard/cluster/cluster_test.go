@@ -299,7 +299,7 @@ func TestHistory(t *testing.T) {
 			w.Run(ctx, page)
 		}()
 		pass := func(d time.Duration) {
-			time.Sleep(d) // simulated
+			<-time.After(d) // simulated
 			synctest.Wait()
 		}
 		pass(1500 * time.Millisecond)

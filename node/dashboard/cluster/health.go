@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -17,7 +18,7 @@ import (
 
 const (
 	usageEvery  = 15 * time.Second // kubelets measure about as often
-	usageWithin = 2 * time.Second  // nodes that have not answered by then stay blank
+	usageWithin = 2 * time.Second  // nodes that have not answered by then keep their values
 	usageAtOnce = 16
 )
 
@@ -73,21 +74,24 @@ func (r *reader) readUsage(ctx context.Context, l *snapshot) error {
 	if time.Since(r.usage.read) >= usageEvery {
 		ctx, cancel := context.WithTimeout(ctx, usageWithin)
 		defer cancel()
+		before := r.usage.byNode
 		r.usage = usage{read: time.Now(), byNode: map[string]dashboard.Usage{}}
 		var mu sync.Mutex
-		var group errgroup.Group
+		group, ctx := errgroup.WithContext(ctx)
 		group.SetLimit(usageAtOnce)
-		for i := range l.nodes {
+		for _, i := range rand.Perm(len(l.nodes)) { // a large cluster takes several turns
 			if node := &l.nodes[i]; isReady(node) {
 				group.Go(func() error {
 					var s summary
 					err := r.get(ctx, "/api/v1/nodes/"+node.Name+"/proxy/stats/summary", "", "", &s)
 					if apierrors.IsForbidden(err) {
-						return err
+						return fmt.Errorf("%w (that right also allows running commands in pods)", err)
 					}
 					mu.Lock()
 					defer mu.Unlock()
-					r.usage.byNode[node.Name] = s.usage(node.Status.Capacity.Cpu().AsApproximateFloat64())
+					if r.usage.byNode[node.Name] = s.usage(node.Status.Capacity.Cpu().AsApproximateFloat64()); err != nil && ctx.Err() != nil {
+						r.usage.byNode[node.Name] = before[node.Name]
+					}
 					return nil
 				})
 			}
