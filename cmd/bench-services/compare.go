@@ -51,7 +51,7 @@ func compare(ctx context.Context, s settings) error {
 	fmt.Printf("%s, %d processors, load %s before and %s after; %d rounds\n", time.Now().UTC().Format(time.DateOnly),
 		runtime.NumCPU(), before, after, s.rounds)
 	report(all, s)
-	return errors.Join(err, loadErr)
+	return errors.Join(err, loadErr, missedGoals(all))
 }
 
 // load returns the machine's load over the last minute.

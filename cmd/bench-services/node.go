@@ -182,6 +182,7 @@ func (n *node) serveAPI(ctx context.Context) (proxy.Config, error) {
 	kubeconfig.Contexts["bench"] = &clientcmdapi.Context{Cluster: "bench"}
 	kubeconfig.CurrentContext = "bench"
 	cfg.Kubeconfig = filepath.Join(n.Dir, "kubeconfig")
+	cfg.PodKubeconfig = cfg.Kubeconfig
 	if err := clientcmd.WriteToFile(*kubeconfig, cfg.Kubeconfig); err != nil {
 		return cfg, err
 	}
