@@ -15,7 +15,7 @@ CONTAINERD := v2.4.2
 TESTBED := bin/testbed
 
 # Packages that build without k8s.io/kubernetes: quick to test, fit for -race.
-PURE := ./ebpf/... ./gossip ./gossip/crdt/... ./gossip/term ./gossip/history ./gossip/store/... ./gossip/etcd ./gossip/etcd/difftest/... ./node/join/... ./node/backup/... ./node/pki/... ./node/failover ./gossip/primary ./node/witness ./node/peerimage
+PURE := ./ebpf/... ./gossip ./gossip/crdt/... ./gossip/term ./gossip/history ./gossip/store/... ./gossip/etcd ./gossip/etcd/difftest/... ./node/join/... ./node/backup/... ./node/pki/... ./node/failover ./gossip/primary ./node/witness ./node/peerimage ./node/health
 FUZZTIME ?= 20s
 NODES ?= 3
 SIM ?= 3,5,10,50
@@ -186,7 +186,7 @@ bin/testbed-csi:
 bin/accept: build
 	@ln -sfn ../testbed/accept $@
 
-accept: cluster accept-up accept-packages
+accept: cluster accept-upgrade accept-up accept-packages
 
 accept-%: bin/accept
 	GO="$(GO)" bin/accept $*

@@ -62,7 +62,7 @@ func TestCertificatesAreRenewedWhileTheDaemonRuns(t *testing.T) {
 	})
 }
 
-// Users may change the admin kubeconfig, for example with kubectl kubeconfig.
+// Users may change the admin kubeconfig, for example with kubectl config.
 func TestCertificateCheckChangesNoFiles(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _ := certified(t)

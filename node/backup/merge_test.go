@@ -1,3 +1,6 @@
+// The race detector would have to compile a part of Kubernetes.
+//go:build !race
+
 package backup
 
 import (

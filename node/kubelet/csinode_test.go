@@ -14,7 +14,7 @@ import (
 	"k8s.io/kubernetes/pkg/volume/csi"
 )
 
-// The attach controller of a leader term changes process-wide CSI state. That change must be
+// The attach controller of a tenure changes process-wide CSI state. That change must be
 // undone.
 func TestCSINodeStaysThisNodes(t *testing.T) {
 	client := fake.NewClientset(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "n1"}})

@@ -35,7 +35,7 @@ const (
 )
 
 func TestMain(m *testing.M) {
-	if helper.Run() { // this binary serves as a daemon's Config.Helper
+	if shim.Run() { // this binary serves as a daemon's Config.Helper
 		return
 	}
 	if cfg := os.Getenv(envDaemon); cfg != "" {

@@ -94,7 +94,7 @@ func (r *Reserver) Run(ctx context.Context) error {
 		}
 	}
 	r.loop(ctx, func() bool {
-		list := listed[*corev1.Node](nodes)
+		list := kube.List[*corev1.Node](nodes)
 		i := slices.IndexFunc(list, func(n *corev1.Node) bool { return n.Name == r.cfg.NodeName })
 		if i < 0 {
 			return true // the informer fires when the kubelet registers the Node
@@ -103,7 +103,7 @@ func (r *Reserver) Run(ctx context.Context) error {
 		if r.cfg.Mode == None {
 			return r.publish(ctx, node, nil)
 		}
-		want := wanted(loadbalancer.PoolOf(list...), listed[*corev1.Service](services), listed[*corev1.Pod](pods))
+		want := wanted(loadbalancer.PoolOf(list...), kube.List[*corev1.Service](services), kube.List[*corev1.Pod](pods))
 		have := t.sync(time.Now(), want, node.Annotations[loadbalancer.Annotation])
 		text := loadbalancer.FormatPorts(have)
 		return r.publish(ctx, node, &text) && len(have) == len(want)
@@ -149,14 +149,6 @@ func (r *Reserver) loop(ctx context.Context, look func() bool) {
 
 func (r *Reserver) poke() {
 	r.change.Fire()
-}
-
-func listed[T any](informer cache.SharedIndexInformer) []T {
-	var out []T
-	for _, obj := range informer.GetStore().List() {
-		out = append(out, obj.(T))
-	}
-	return out
 }
 
 // publish sets the Node's annotation to text, or removes it if text is nil. It reports whether that

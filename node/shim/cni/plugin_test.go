@@ -39,7 +39,7 @@ func tool(what string) int {
 			fmt.Fprintln(os.Stderr, err)
 			return 1
 		}
-		fmt.Println("listening")
+		fmt.Fprintln(os.Stdout, "listening")
 		fmt.Fprintln(os.Stderr, http.Serve(l, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			host, _, _ := net.SplitHostPort(r.RemoteAddr)
 			_, _ = io.WriteString(w, host)
@@ -73,7 +73,7 @@ func serveUDP(addr string) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	fmt.Println("listening")
+	fmt.Fprintln(os.Stdout, "listening")
 	buf := make([]byte, 64)
 	for {
 		_, from, err := conn.ReadFrom(buf)

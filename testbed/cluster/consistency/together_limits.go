@@ -52,7 +52,7 @@ func (o *observers) quotas(ctx context.Context) error {
 // deletes nothing there. After a delete, the quota controller recounts and may miss a recent
 // create, even with a single etcd.
 func (o *observers) fillQuota(ctx context.Context) (int, error) {
-	s, err := o.Bed.NewSpace(ctx, "quota", o.Nodes[0])
+	s, err := o.NewSpace(ctx, "quota", o.Nodes[0])
 	if err != nil {
 		return 0, err
 	}

@@ -42,7 +42,7 @@ func TestOutage(t *testing.T) {
 	cluster.Quick(t, 0, func(ctx context.Context, b *harness.Bed) error {
 		all, rnd := len(b.Nodes)-1, rand.New(rand.NewPCG(cluster.Seed(t, 1), 0))
 		order := make([]string, all) // the leader first, and each next leader after it
-		for range cluster.Rounds() {
+		for range max(1, cluster.Rounds()) {
 			if err := Outage(ctx, b, order); err != nil {
 				return err
 			}

@@ -148,7 +148,7 @@ func (n *names) findPods(ctx context.Context) error {
 	return n.Eventually(ctx, "a pod on every node", func(ctx context.Context) error {
 		n.pods, n.ips = map[string]string{}, map[string]string{}
 		for _, via := range n.Nodes { // check every node, because each answers from its own replica
-			pods, err := n.Space.Pods(ctx, via, "web")
+			pods, err := n.Pods(ctx, via, "web")
 			if err != nil {
 				return err
 			}

@@ -96,7 +96,7 @@ func (e *external) begin(ctx context.Context, node string) {
 }
 
 func (e *external) deploy(ctx context.Context) (string, error) {
-	if err := e.Space.Deploy(ctx, e.via, "web", 6); err != nil {
+	if err := e.Deploy(ctx, e.via, "web", 6); err != nil {
 		return "", err
 	}
 	return "6 run on all nodes", e.Settle(ctx, e.via, "web", e.Nodes)
