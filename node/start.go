@@ -122,7 +122,7 @@ func (n *Node) startAll(ctx context.Context, s *stack, keys *pki.Bundle, r *repl
 	conflicts, orphans := n.mergeComponents(r, admin)
 	// The pod network needs the kubelet to register the Node and the controllers to assign its pod
 	// CIDR, so these components become ready together.
-	if err := s.start(ctx, leaderComponent, n.healthComponent(r, admin), conflicts, orphans, proxyComponent, policyComponent, portsComponent, networkComponent, n.dnsComponent(keys, r.agent, pods), volumeComponent, roleComponent, kubeletComponent); err != nil {
+	if err := s.start(ctx, leaderComponent, n.healthComponent(r, admin, keys.Admin), conflicts, orphans, proxyComponent, policyComponent, portsComponent, networkComponent, n.dnsComponent(keys, r.agent, pods), volumeComponent, roleComponent, kubeletComponent); err != nil {
 		return err
 	}
 	return s.start(ctx, announceComponent, untaintComponent)

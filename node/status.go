@@ -2,7 +2,9 @@ package node
 
 import (
 	"context"
+	"errors"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -10,9 +12,11 @@ import (
 
 	"k8s.io/client-go/kubernetes"
 
+	"github.com/mootkube/moot/gossip"
 	"github.com/mootkube/moot/node/control"
 	"github.com/mootkube/moot/node/health"
 	"github.com/mootkube/moot/node/monitor"
+	"github.com/mootkube/moot/sched/kube"
 )
 
 // board holds the status that components update and `moot status` reads.
@@ -115,7 +119,7 @@ func (n *Node) statusComponent() component {
 }
 
 // healthComponent keeps the log, the Node's condition and the metrics up to date.
-func (n *Node) healthComponent(r *replica, admin kubernetes.Interface) component {
+func (n *Node) healthComponent(r *replica, admin kubernetes.Interface, kubeconfig string) component {
 	return component{name: "health", stopWithin: quickStop, run: func(ctx context.Context, ready func()) error {
 		changed, cancel := r.agent.Subscribe()
 		defer cancel()
@@ -123,6 +127,13 @@ func (n *Node) healthComponent(r *replica, admin kubernetes.Interface) component
 		return monitor.Run(ctx, monitor.Config{
 			Node: n.cfg.NodeName, Client: admin, Changed: changed, Log: n.log,
 			Check: n.board.read, Status: n.control.Status, Writes: n.writes,
+			Other: func() (kubernetes.Interface, error) {
+				others := slices.DeleteFunc(slices.Clone(r.agent.Members()), func(m gossip.Member) bool { return m.Self || m.State != gossip.StateAlive })
+				if len(others) == 0 {
+					return nil, errors.New("no other member is alive")
+				}
+				return kube.ClientAt("https://"+others[rand.N(len(others))].API.String(), kubeconfig)
+			},
 		})
 	}}
 }

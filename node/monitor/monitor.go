@@ -38,6 +38,8 @@ type Config struct {
 	Node    string
 	Client  kubernetes.Interface
 	Changed <-chan struct{} // signals a change of the members
+	// Other returns a client of another member's API, for when this node's disk takes no writes.
+	Other func() (kubernetes.Interface, error)
 	// Check runs the checks. Status also reads the store, and is used only for scrapes.
 	Check, Status func(context.Context) control.Status
 	Writes        *Writes
@@ -60,7 +62,7 @@ func Run(ctx context.Context, cfg Config) error {
 	for wake.Sleep(ctx, time.Second) {
 		s := cfg.Check(ctx)
 		if own := ownProblems(s.Conditions); s.Health != health.Starting && (!slices.Equal(own, published) || time.Since(compared) > compareEvery) {
-			if err := publish(ctx, cfg.Client, cfg.Node, nodeCondition(s.Conditions)); err == nil {
+			if err := cfg.report(ctx, s.Conditions); err == nil {
 				published, compared = own, time.Now()
 			} else if !apierrors.IsNotFound(err) && ctx.Err() == nil {
 				cfg.Log.Info("cannot update the Node's condition "+health.NodeCondition+"; retrying", "err", err)
@@ -73,6 +75,17 @@ func Run(ctx context.Context, cfg Config) error {
 		}
 	}
 	return nil
+}
+
+// report writes the Node's condition, through another member if this one cannot write.
+func (cfg Config) report(ctx context.Context, all []health.Condition) (err error) {
+	client := cfg.Client
+	if slices.ContainsFunc(all, func(c health.Condition) bool { return c.Code == health.DiskFull || c.Code == health.DiskStalled }) {
+		if client, err = cfg.Other(); err != nil {
+			return err
+		}
+	}
+	return publish(ctx, client, cfg.Node, nodeCondition(all))
 }
 
 // ownProblems identifies the node's own problems. Their messages change more often, for example

@@ -18,8 +18,11 @@ import (
 
 // Client returns a client with the identity in a kubeconfig. It uses protobuf, and has the rate
 // limit of upstream's kubelet.
-func Client(kubeconfig string) (kubernetes.Interface, error) {
-	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
+func Client(kubeconfig string) (kubernetes.Interface, error) { return ClientAt("", kubeconfig) }
+
+// ClientAt is like [Client], but talks to the server at url if that is not empty.
+func ClientAt(url, kubeconfig string) (kubernetes.Interface, error) {
+	config, err := clientcmd.BuildConfigFromFlags(url, kubeconfig)
 	if err != nil {
 		return nil, fmt.Errorf("read kubeconfig %s: %w", kubeconfig, err)
 	}
