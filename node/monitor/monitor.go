@@ -62,6 +62,7 @@ func Run(ctx context.Context, cfg Config) error {
 	for wake.Sleep(ctx, time.Second) {
 		s := cfg.Check(ctx)
 		if own := ownProblems(s.Conditions); s.Health != health.Starting && (!slices.Equal(own, published) || time.Since(compared) > compareEvery) {
+			compared = time.Time{} // a write that fails may still have been applied
 			if err := cfg.report(ctx, s.Conditions); err == nil {
 				published, compared = own, time.Now()
 			} else if !apierrors.IsNotFound(err) && ctx.Err() == nil {
