@@ -82,13 +82,17 @@ func TestDeadMemberIsReported(t *testing.T) {
 	})
 }
 
-func TestFullDiskIsReported(t *testing.T) {
+func TestFailingDiskIsReported(t *testing.T) {
 	cluster.Full(t, harness.Options{Nodes: 3, Disk: 1 << 30}, func(ctx context.Context, b *harness.Bed) error {
 		reason := `kubectl get node n3 -o 'jsonpath={.status.conditions[?(@.type=="MootHealthy")].reason}'`
 		return harness.InTurn(ctx,
 			func(ctx context.Context) error { return b.Fill(ctx, "n3") },
 			says(b, "n3", "moot status --check", "critical: ", "DiskFull", "exit 1"),
 			says(b, "n1", reason, "DiskFull"),
+			b.Repair,
+			says(b, "n1", reason, "Healthy"),
+			func(ctx context.Context) error { return b.StallDisk(ctx, "n3") },
+			says(b, "n1", reason, "DiskStalled"),
 			b.Repair,
 			says(b, "n1", reason, "Healthy"))
 	})
