@@ -2,16 +2,15 @@ package join
 
 import (
 	"bytes"
-	"context"
 	"crypto/tls"
 	"log/slog"
 	"net/netip"
-	"path/filepath"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/mootkube/moot/gossip/store"
+	"github.com/mootkube/moot/gossip/store/storetest"
 	"github.com/mootkube/moot/node/pki"
 )
 
@@ -71,23 +70,7 @@ func (l *logs) String() string {
 
 func openStore(t testing.TB) *store.Store {
 	t.Helper()
-	db, err := store.Open(store.DefaultConfig(filepath.Join(t.TempDir(), "store")))
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	done := make(chan error, 1)
-	go func() { done <- db.Run(ctx) }()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Errorf("store: %v", err)
-		}
-		if err := db.Close(); err != nil {
-			t.Errorf("close store: %v", err)
-		}
-	})
-	return db
+	return storetest.Run(t, t.TempDir())
 }
 
 func ensureKeys(t testing.TB, dir, name string) *pki.Bundle {

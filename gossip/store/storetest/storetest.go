@@ -11,13 +11,13 @@ import (
 )
 
 // Run opens a store in dir, and runs it until the test ends.
-func Run(t *testing.T, dir string) *store.Store {
+func Run(t testing.TB, dir string) *store.Store {
 	t.Helper()
 	return RunWith(t, store.DefaultConfig(dir))
 }
 
 // RunWith is Run with a configuration.
-func RunWith(t *testing.T, cfg store.Config) *store.Store {
+func RunWith(t testing.TB, cfg store.Config) *store.Store {
 	t.Helper()
 	db, err := store.Open(cfg)
 	if err != nil {
