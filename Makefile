@@ -130,6 +130,10 @@ sim-objects: ### measure the cost of OBJECTS objects of 1 KB (1000,10000 ...) in
 sim-hours: ### run real members in simulated time: HOURS node-hours of faults, and 50 partitioned clusters (about an hour)
 	MOOT_HOURS=$(HOURS) MOOT_SEEDS=50 $(GO) test -count=1 -timeout 24h -v ./gossip/simulate/hours
 
+# Another name for sim-hours. YEARS is in node-hours too.
+sim-years:
+	$(MAKE) sim-hours HOURS=$(or $(YEARS),$(HOURS))
+
 compare: root deps build ### Moot, upstream Kubernetes and Docker Swarm under the same load and faults (root, 25 minutes and the build of upstream)
 	@testbed/compare/run
 
